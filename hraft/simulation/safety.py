@@ -265,6 +265,8 @@ class _Checked:
     entries: list[Entry] = field(default_factory=list)
     commit_index: int = 0
     snapshot_index: int = 0
+    #: The index of a configuration that the node has created in its last event, or 0.
+    new_configuration_index: int = 0
 
 
 #: Parts of commands that need feature level 1.
@@ -313,6 +315,7 @@ class SafetyChecks(Observer):
         last = self._checked.get(node.node_id)
         if last is None or last.state is not state:
             last = self._checked[node.node_id] = _Checked(state, state.log.base.index)
+        last.new_configuration_index = 0
         fingerprint = _fingerprint(state)
         if fingerprint == last.fingerprint:
             return
@@ -368,6 +371,7 @@ class SafetyChecks(Observer):
             is_new = self.committed_log.appended(node.node_id, entry, previous_term)
             if is_new and entry.configuration is not None:
                 self._check_configuration_change(node, known, entry, last.state)
+                last.new_configuration_index = entry.index
             previous_term = entry.term
             known.append(entry)
 
@@ -429,7 +433,10 @@ class SafetyChecks(Observer):
         entry_id, voters = entries[-1].id, node.state.configuration.voters
         # A wiped node counts with its old disk. It never votes again, so a later leader needs the votes of a majority without
         # it, and one of those nodes still has the entry.
-        holders = [voter for voter in voters if self._disks.expected_before_wipe(voter).holds(entry_id.index, entry_id.term)]
+        holders = [each for each in self._nodes if self._disks.expected_before_wipe(each).holds(entry_id.index, entry_id.term)]
+        if not is_majority(holders, voters) and self._checked[node.node_id].new_configuration_index > entry_id.index:
+            # Within this event, the commit came before the new configuration.
+            voters = node.state.configurations.previous.voters
         if not is_majority(holders, voters):
             raise Violation(
                 "committed entries are on a quorum of disks",

@@ -26,6 +26,7 @@ from hraft.raft.types import (
     TimeoutNow,
 )
 from hraft.simulation.cluster import Cluster, SafetyViolation
+from hraft.simulation.node import SimulatedNode
 from hraft.simulation.safety import CommittedLog
 from hraft.simulation.trace import Violation
 
@@ -131,6 +132,33 @@ class SafetyTests(TestCase):
         self.cluster.advance(0.05)
         leader.state.commit_index = leader.state.log.last_index
         self.assertIn("committed entries are on a quorum of disks", self.violation())
+
+    def test_a_commit_counts_the_voters_before_a_removal_in_the_same_event(self) -> None:
+        """A request that waits for its turn may append a configuration just after a commit."""
+        leader, removed_id = self._write_that_one_follower_misses()
+        runtime, index = leader.running.runtime, leader.state.log.last_index
+        committing = runtime.conditions.until(lambda: leader.state.commit_index == index)
+        committing.addCallback(lambda _: runtime.node.remove(removed_id))
+        self.cluster.advance(0.1)
+        self.assertEqual(index, self.cluster._world.committed_log.commit_index)
+        self.assertNotIn(removed_id, leader.state.configuration.voters)
+
+    def test_a_commit_that_counts_a_voter_after_its_removal_is_detected(self) -> None:
+        leader, removed_id = self._write_that_one_follower_misses()
+        index = leader.state.log.last_index
+        leader.call_core(lambda core: core.remove(removed_id))
+        self.cluster.advance(0.1)
+        self.assertTrue(self.cluster._world.disks.expected(self.cluster._node(removed_id)).holds(index, leader.state.term))
+        leader.state.commit_index = index
+        self.assertIn("committed entries are on a quorum of disks", self.violation())
+
+    def _write_that_one_follower_misses(self) -> tuple[SimulatedNode, str]:
+        """Return the leader, which has just sent an entry, and the only follower that will receive it."""
+        leader, other_id = self.cluster._node(), self.cluster.followers()[1]
+        self.cluster.partition([self.follower.node_id])
+        leader.running.runtime.propose(encode_command(Set(b"a", b"2"))).addErrback(lambda _: None)
+        self.cluster.advance(0.0)
+        return leader, other_id
 
     def test_messages_before_their_save_are_detected(self) -> None:
         """Votes, acknowledgements and candidacies that are sent before they are durable are detected."""
