@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
+from functools import lru_cache
 from struct import Struct
-from typing import Annotated, Any, Generic, TypeVar, get_args
+from typing import Any, Generic, TypeVar, get_args
 from zlib import crc32
 
 import msgspec
 from msgspec import NODEFAULT
+from msgspec.structs import astuple
 
 from hraft import errors
 from hraft.errors import BadMessage, FormatUnknown, HraftError
@@ -21,7 +23,7 @@ from hraft.peers import interface
 from hraft.peers.interface import Checksummed, PeerRequest
 from hraft.raft import types
 from hraft.raft.codec import decode_entries, decode_snapshot, encode_entries, encode_snapshot
-from hraft.raft.types import APPEND_BYTES, Entry, Snapshot
+from hraft.raft.types import APPEND_BYTES, AppendEntries, AppendEntriesResponse, Entry, Snapshot
 
 #: Limit of the size of a box. It must fit the largest entry and a full AppendEntries message.
 PEER_FRAME_BYTES = ENTRY_BYTES + APPEND_BYTES + 64 * 1024
@@ -101,7 +103,6 @@ def serialized(box: dict[bytes, bytes]) -> bytes:
 
 
 _COUNT_MAX = 2**63 - 1
-_Count = Annotated[int, msgspec.Meta(ge=0, le=_COUNT_MAX)]
 
 
 def _encode_count(count: int) -> bytes:
@@ -248,6 +249,8 @@ MESSAGE_CODECS: dict[bytes, BoxCodec[Any]] = {message.__name__.encode(): BoxCode
 
 def encode_message(message: object) -> bytes:
     """Serialize a Raft message or a snapshot chunk. Raises BadMessage if it is too large or a text is not valid Unicode."""
+    if (data := _encode_replication(message)) is not None:
+        return data
     name = type(message).__name__
     command = name.encode()
     data = serialized({b"_command": command, **MESSAGE_CODECS[command].encode(message)})
@@ -268,51 +271,77 @@ def decode_message(box: dict[bytes, bytes]) -> Any:
         raise BadMessage(f"{name.decode()}: {error}") from error
 
 
-# --- heartbeats -------------------------------------------------------------------------------------
+# --- replication ------------------------------------------------------------------------------------
 #
-# Most messages are AppendEntries without entries, or responses. They contain only numbers and flags. One regular
-# expression finds all of them in a box, and msgspec converts them at once, which is four times as fast as `BoxParser`.
+# Nearly all messages are AppendEntries and their responses. One template writes all fields of such a box, and one regular
+# expression reads them. The bytes are those of `BoxCodec`, which also handles every box that looks different.
 
 
-class _Heartbeat:
-    """Decodes boxes of one type that have exactly the fields that `encode_message` writes, in the same order."""
-
-    def __init__(self, subject: type[Any]) -> None:
-        self._subject = subject
-        pattern, values, types_ = re.escape(serialized({b"_command": subject.__name__.encode()})[:-2]), [], []
-        for field in msgspec.structs.fields(subject):
-            pattern += re.escape(_pack_length(len(field.name)) + field.name.encode())
-            is_list = field.type not in (int, bool)
-            pattern += rb"\0\0" if is_list else rb"\0(.)([0-9]{1,19}|True|False)"
-            values.append(b"[]" if is_list else b"%b")
-            types_.append(tuple[int, ...] if is_list else _Count if field.type is int else bool)
-        self._pattern = re.compile(pattern + rb"\0\0", re.DOTALL)
-        self._json = b"[" + b",".join(values) + b"]"
-        self._decoder = msgspec.json.Decoder(tuple[tuple(types_)])  # type: ignore[misc]
-
-    def decode(self, data: bytes, start: int) -> tuple[Any, int] | None:
-        """Return the message in the box at `start` and the end of the box, or None if `BoxParser` must read it."""
-        found = self._pattern.match(data, start)
-        if found is None:
-            return None
-        lengths, values = found.groups()[::2], found.groups()[1::2]
-        if b"".join(lengths) != bytes(map(len, values)):
-            return None
-        try:
-            return self._subject(*self._decoder.decode((self._json % values).lower())), found.end()
-        except msgspec.DecodeError:
-            return None
+def _template(subject: type[msgspec.Struct]) -> bytes:
+    """Return the box of a message, with %b in place of each value and its length."""
+    keys = b"".join(_pack_length(len(name)) + name.encode() + b"%b" for name in subject.__struct_fields__)
+    return serialized({b"_command": subject.__name__.encode()})[:-2] + keys + b"\0\0"
 
 
-_HEARTBEATS = (_Heartbeat(types.AppendEntries), _Heartbeat(types.AppendEntriesResponse))
+_APPEND, _RESPONSE = _template(AppendEntries), _template(AppendEntriesResponse)
+#: A length, and as many digits before the next key. 18 digits are always less than _COUNT_MAX.
+_NUMBER = rb"\0(?=%b)(?s:.)([0-9]+)" % b"|".join(rb"\x%02x[0-9]{%d}\0" % (count, count) for count in range(1, 19))
+_FLAG = rb"\0(?:\x04(True)|\x05False)"
+_match_before_entries, _match_after_entries = (
+    re.compile(part).match for part in (_APPEND % (*[_NUMBER] * 3, b"(?s:(..))<entries>", *[_NUMBER] * 2)).split(b"<entries>")
+)
+_match_response = re.compile(_RESPONSE % (_NUMBER, _FLAG, *[_NUMBER] * 6, _FLAG)).match
 
 
-def split_heartbeats(data: bytes) -> tuple[list[Any], bytes]:
-    """Decode the heartbeats and responses that the data begins with. Return them, and the rest of the data for `BoxParser`."""
-    messages, at = [], 0
-    while found := _HEARTBEATS[0].decode(data, at) or _HEARTBEATS[1].decode(data, at):
-        message, at = found
-        messages.append(message)
+@lru_cache(maxsize=64, typed=True)
+def _with_length(value: int | bool) -> bytes:
+    """Encode a number or a flag. Cached, because a message has few values that the last one did not have."""
+    data = b"%a" % value
+    return _pack_length(len(data)) + data
+
+
+def _encode_replication(message: object) -> bytes | None:
+    """Serialize an AppendEntries or its response. Return None for other messages, and if the entries need several values."""
+    if type(message) is AppendEntriesResponse:
+        return _RESPONSE % tuple(map(_with_length, astuple(message)))
+    if type(message) is not AppendEntries:
+        return None
+    lines = encode_entries(message.entries) if message.entries else b""
+    if len(lines) > _VALUE_BYTES:
+        return None
+    return _APPEND % (
+        _with_length(message.term),
+        _with_length(message.prev_log_index),
+        _with_length(message.prev_log_term),
+        _pack_length(len(lines)) + lines,
+        _with_length(message.leader_commit),
+        _with_length(message.read_round),
+    )
+
+
+def split_replication(data: bytes) -> tuple[list[types.Message], bytes]:
+    """Decode the AppendEntries and responses that the data begins with. Return them, and the rest of the data for `BoxParser`."""
+    messages: list[types.Message] = []
+    at = 0
+    while at < len(data):
+        if found := _match_response(data, at):
+            term, success, *numbers, is_behind = found.groups()
+            fields: Any = int(term), success is not None, *map(int, numbers), is_behind is not None
+            messages.append(AppendEntriesResponse(*fields))
+        elif head := _match_before_entries(data, at):
+            term, prev_log_index, prev_log_term, length = head.groups()
+            end = head.end() + int.from_bytes(length, "big")
+            found = _match_after_entries(data, end)
+            if found is None:
+                break
+            try:
+                entries = _decode_entries(data[head.end() : end])
+            except (BadMessage, FormatUnknown):
+                break  # `decode_message` reports it.
+            messages.append(AppendEntries(int(term), int(prev_log_index), int(prev_log_term), entries, *map(int, found.groups())))
+        else:
+            break
+        at = found.end()
     return messages, data[at:]
 
 

@@ -148,9 +148,10 @@ def box_of(message: Any) -> dict[bytes, bytes]:
     return box
 
 
-numbers = st.integers(0, 2**63 - 1)
-heartbeats = st.one_of(
-    st.builds(types.AppendEntries, numbers, numbers, numbers, st.just(()), numbers, numbers),
+numbers = st.integers(0, 10**18 - 1)
+few_entries = st.lists(st.builds(new_entry, st.integers(1, 99), st.just(1), st.just(types.EntryKind.COMMAND), st.just(b"[]")))
+replication = st.one_of(
+    st.builds(types.AppendEntries, numbers, numbers, numbers, few_entries.map(tuple), numbers, numbers),
     st.builds(types.AppendEntriesResponse, numbers, st.booleans(), *[numbers] * 6, st.booleans()),
 )
 
@@ -166,20 +167,40 @@ def received(data: bytes) -> tuple[list[Any], bool]:
     return messages, False
 
 
-class HeartbeatTests(TestCase):
-    @given(st.lists(heartbeats, max_size=4), st.binary(max_size=9))
-    @settings(max_examples=100)
-    def test_heartbeats_at_the_beginning_are_decoded(self, sent: list[Any], rest: bytes) -> None:
-        """The rest of the data is for `BoxParser`."""
-        self.assertEqual((sent, rest), wire.split_heartbeats(b"".join(map(wire.encode_message, sent)) + rest))
+class ReplicationTests(TestCase):
+    @given(replication)
+    def test_templates_write_the_same_bytes_as_the_codec(self, message: Any) -> None:
+        name = type(message).__name__.encode()
+        expected = wire.serialized({b"_command": name, **wire.MESSAGE_CODECS[name].encode(message)})
+        self.assertEqual(expected, wire.encode_message(message))
 
-    @given(heartbeats, st.integers(0, 300), st.integers(0, 255))
+    def test_entries_around_the_limit_of_a_value_arrive(self) -> None:
+        overhead_bytes = new_entry(1, 1, types.EntryKind.COMMAND, b'""').size_bytes
+        for size_bytes in (65534, 65535, 65536):
+            entry = new_entry(1, 1, types.EntryKind.COMMAND, b'"%b"' % (b"x" * (size_bytes - overhead_bytes)))
+            message = types.AppendEntries(1, 0, 0, (entry,), 0)
+            messages, rest = wire.split_replication(wire.encode_message(message))
+            self.assertEqual([message], messages + received(rest)[0])
+
+    @given(replication, st.integers(0))
+    def test_an_incomplete_message_is_left_to_the_parser(self, message: Any, end: int) -> None:
+        data = wire.encode_message(message)
+        part = data[: end % len(data)]
+        self.assertEqual(([], part), wire.split_replication(part))
+
+    @given(st.lists(replication, max_size=4), st.binary(max_size=9))
+    @settings(max_examples=100)
+    def test_messages_at_the_beginning_are_decoded(self, sent: list[Any], rest: bytes) -> None:
+        """The rest of the data is for `BoxParser`."""
+        self.assertEqual((sent, rest), wire.split_replication(b"".join(map(wire.encode_message, sent)) + rest))
+
+    @given(replication, st.integers(0, 300), st.integers(0, 255))
     @settings(max_examples=300)
-    def test_damaged_heartbeats_are_what_the_parser_makes_of_them(self, message: Any, at: int, byte: int) -> None:
+    def test_damaged_messages_are_what_the_parser_makes_of_them(self, message: Any, at: int, byte: int) -> None:
         """There must not be two opinions on the same bytes."""
         data = bytearray(wire.encode_message(message) * 2)
         data[at % len(data)] = byte
-        messages, rest = wire.split_heartbeats(bytes(data))
+        messages, rest = wire.split_replication(bytes(data))
         others, is_invalid = received(rest)
         self.assertEqual(received(bytes(data)), (messages + others, is_invalid))
 
