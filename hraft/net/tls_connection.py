@@ -33,11 +33,10 @@ from zope.interface import implementer
 from hraft.errors import HandshakeFailed
 from hraft.net.certificates import is_ip
 from hraft.net.tls import explain_error
+from hraft.turn_share import TLS_TURN_SECONDS, TurnShare
 
 #: From connecting to the end of the handshake, which takes two round trips and some milliseconds of CPU time.
 TLS_HANDSHAKE_TIMEOUT_SECONDS = 10.0
-#: How much of one reactor turn may be used for handshakes of clients.
-TLS_TURN_SECONDS = 0.01
 #: How long the end that connected waits for the close alert of the other end.
 TLS_CLOSE_TIMEOUT_SECONDS = 3.0
 
@@ -259,33 +258,30 @@ class Secured(TLSMemoryBIOFactory):
         self.clock = clock
         self.host = host
         self.answer_to_plain = answer_to_plain
-        #: Time used for handshakes in this reactor turn, and the data of those that wait for the next turn.
-        self._used_seconds = 0.0
+        self._share = TurnShare(clock, TLS_TURN_SECONDS)
+        #: The data of handshakes that wait for a later turn.
         self._waiting: dict[SecuredConnection, bytes] = {}
-        self._next_turn: IDelayedCall | None = None
 
     def shake_hands(self, connection: SecuredConnection, data: bytes) -> None:
         """Continue a handshake, now or in a later reactor turn: each takes about 1 ms, and all clients may connect at once."""
-        if self._used_seconds >= TLS_TURN_SECONDS or connection in self._waiting:
-            self._waiting[connection] = self._waiting.get(connection, b"") + data
+        if connection in self._waiting:
+            self._waiting[connection] += data
+        elif self._share.is_over:
+            self._waiting[connection] = data
+            self._share.later(lambda: self._continue(connection))
         else:
             began_seconds = self.clock.seconds()
             connection.decrypt(data)
-            self._used_seconds += self.clock.seconds() - began_seconds
-        # A timer in each turn would cost too much, so it is set only when the limit is near.
-        if self._next_turn is None and (self._waiting or self._used_seconds >= TLS_TURN_SECONDS / 2):
-            self._next_turn = self.clock.callLater(0, self._turn)
+            self._share.spend(self.clock.seconds() - began_seconds)
 
     def forget(self, connection: SecuredConnection) -> None:
         """Drop the pending data of a lost connection."""
         self._waiting.pop(connection, None)
 
-    def _turn(self) -> None:
-        self._next_turn, self._used_seconds = None, 0.0
-        waiting, self._waiting = self._waiting, {}
-        for connection, data in waiting.items():
-            if connection.connected:
-                self.shake_hands(connection, data)
+    def _continue(self, connection: SecuredConnection) -> None:
+        data = self._waiting.pop(connection, None)
+        if data is not None and connection.connected:
+            self.shake_hands(connection, data)
 
     def logPrefix(self) -> str:
         return f"{self.wrappedFactory.logPrefix()} (TLS)"

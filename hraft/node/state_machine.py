@@ -22,12 +22,12 @@ from hraft.node.interface import StateMachine
 from hraft.node.proposals import Proposals
 from hraft.raft.node import RaftNode
 from hraft.raft.types import Configuration, Entry, EntryId, EntryKind, Snapshot
+from hraft.turn_share import APPLY_TURN_SECONDS
 
 #: A node with more committed entries than this left to apply after a reactor turn does not campaign.
 BACKLOG_ENTRIES_COUNT = 10
-#: The limits for one reactor turn: it ends at the first one that is reached.
+#: The limit for one reactor turn, beside APPLY_TURN_SECONDS.
 APPLY_TURN_ENTRIES_COUNT = 2_000
-APPLY_TURN_SECONDS = 0.005
 SNAPSHOT_RETRY_SECONDS = 10.0
 #: Entries that are kept in addition while a follower needs them: one that receives a snapshot also needs what was written since.
 NEEDED_ENTRIES_COUNT = 400_000

@@ -104,6 +104,7 @@ _ESCAPES: Final = (
 _BEGINS: Final = tuple({plain[0] for plain, _ in _ESCAPES})
 
 _encoder = msgspec.json.Encoder()
+_header_line = b"%b: %b\r\n".__mod__
 
 #: Without it, a cache may choose a lifetime, and return old values (RFC 9111, Section 4.2.2).
 NO_STORE: Final = (b"Cache-Control", b"no-store")
@@ -171,7 +172,7 @@ def response(answer: Response, more_lines: bytes, is_head: bool = False) -> byte
     length_line = b"" if answer.status == 304 or answer.stream is not None else b"Content-Length: %d\r\n" % len(answer.body)
     return b"%b%b%b%b\r\n%b" % (
         _first_lines(answer.status, answer.headers),
-        _written(answer.varying) if answer.varying else b"",
+        b"".join(map(_header_line, answer.varying)) if answer.varying else b"",
         more_lines,
         length_line,
         b"" if is_head else answer.body,
@@ -186,8 +187,4 @@ def chunk(data: bytes) -> bytes:
 @lru_cache(maxsize=64)
 def _first_lines(status: int, headers: tuple[Header, ...]) -> bytes:
     """Encode the status line and the headers. Cached, because most responses have one of a few sets of headers."""
-    return f"HTTP/1.1 {status} {REASONS.get(status, 'Error')}\r\n".encode() + _written(headers)
-
-
-def _written(headers: tuple[Header, ...]) -> bytes:
-    return b"".join([b"%b: %b\r\n" % pair for pair in headers])
+    return f"HTTP/1.1 {status} {REASONS.get(status, 'Error')}\r\n".encode() + b"".join(map(_header_line, headers))

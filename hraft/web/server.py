@@ -32,12 +32,13 @@ from zope.interface import implementer
 
 from hraft import limits
 from hraft.net.sockets import send
+from hraft.turn_share import SLICE_SECONDS, DeferredCall
 from hraft.web.http2 import PREFACE, Application, Http2Connection
 from hraft.web.memory import UNCOUNTED_BYTES, MemoryBudget
 from hraft.web.messages import CLOSE, CLUSTER, Request, Response, address_of, chunk, response
 from hraft.web.problems import NOT_DONE, Problem, stopping
 from hraft.web.request_parser import RequestParser
-from hraft.web.turns import CHECKED_SECONDS, SLICE_SECONDS, DeferredCall, Scheduler
+from hraft.web.turns import Scheduler
 
 #: Large responses are written to the transport in portions of this size, as the client reads.
 ANSWER_PORTION_BYTES = 64 * 1024
@@ -94,14 +95,14 @@ class ServerHeaders:
 
     def __init__(self, cluster: bytes) -> None:
         self._cluster_line = b"%b: %b\r\n" % (CLUSTER, cluster) if cluster else b""
-        self._second = -1
-        self._lines = b""
+        self.lines = b""
+        self.valid_until_seconds = -1.0
 
-    def lines(self, now: float) -> bytes:
-        if self._second != int(now):
-            self._second = int(now)
-            self._lines = b"Server: %b\r\nDate: %b\r\n%b" % (version, datetimeToString(), self._cluster_line)
-        return self._lines
+    def renewed(self, now: float) -> bytes:
+        """Render and return `lines` again."""
+        self.valid_until_seconds = now // 1 + 1
+        self.lines = b"Server: %b\r\nDate: %b\r\n%b" % (version, datetimeToString(), self._cluster_line)
+        return self.lines
 
 
 class State(Enum):
@@ -300,10 +301,13 @@ class HttpConnection(protocol.Protocol):
         self._requests.unread += data
         if not self._has_asked and self._requests.unread[:4] == PREFACE and self._api.http2 is not None:
             self._continue_with(Http2Connection(self._site, self._api.http2), bytes(self._requests.unread))
-        elif self._current_request is None and self._later is None:
-            self._serve()
-        else:
+        elif self._current_request is not None or self._later is not None:
             self._set_reading()
+        elif self._scheduler.is_batching and self._state is IDLE and self._has_asked:
+            self._state = ANSWERING
+            self._later = self._scheduler.later(self._serve)
+        else:
+            self._serve()
 
     def _continue_with(self, successor: Http2Connection, received: bytes) -> None:
         """Let another protocol serve this client from its first byte on."""
@@ -354,9 +358,7 @@ class HttpConnection(protocol.Protocol):
         if self._unsent:
             scheduler.send(self._send)
         now = clock.seconds()
-        scheduler.used_seconds += now - began_seconds
-        if scheduler.used_seconds > CHECKED_SECONDS:
-            scheduler.check()
+        scheduler.spend(now - began_seconds)
         if self._state is CLOSING:
             return
         if self in self._memory.held:
@@ -405,7 +407,8 @@ class HttpConnection(protocol.Protocol):
         if request is None:  # The client has disconnected.
             return
         now = self._clock.seconds()
-        lines = self._common.lines(now)
+        common = self._common
+        lines = common.lines if now < common.valid_until_seconds else common.renewed(now)
         is_without_body = request.method == b"HEAD"
         if answer.stream is not None and CLOSE in answer.headers:
             self._is_last = True
@@ -447,6 +450,10 @@ class HttpConnection(protocol.Protocol):
         unsent, self._unsent = self._unsent, b""
         if unsent:
             send(self.transport, unsent)
+        if self._rest:
+            self._send_portions()
+
+    def _send_portions(self) -> None:
         for _ in range(ANSWER_PORTIONS_COUNT):
             if not self._rest or self._is_full:
                 return

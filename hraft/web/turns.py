@@ -1,11 +1,11 @@
-"""Limits how long HTTP requests occupy the reactor, so that heartbeats and other clients never wait long.
+"""When HTTP requests are answered, within their share of a turn of the reactor (`hraft.turn_share`).
 
-The responses of one turn of the reactor are sent together. Otherwise, Python finds little of its code in the caches of the
-processor after each system call, and a read with 64 clients takes a third more CPU time.
+With many clients, a turn has three passes: receive all requests, answer them, and send all responses. After each system call,
+Python finds little of its code in the caches of the processor, so it is faster to have none between two requests.
 
-Twisted serves every ready connection in one turn of the reactor. Small requests therefore stop when they have used up their share
-of a turn, and continue in the next turns, in order. Expensive responses, such as large pages, are rendered in slices: one slice
-per turn, and one response after the other. So they delay each other, but not small requests.
+Small requests stop when they have used up their share, and continue in the next turns, in order. Expensive responses, such as
+large pages, are rendered in slices: one slice per turn, and one response after the other. So they delay each other, but not small
+requests.
 """
 
 from __future__ import annotations
@@ -15,25 +15,20 @@ from collections.abc import Callable, Generator
 from typing import Any, Final, TypeAlias, TypeVar, cast
 
 from twisted.internet.defer import Deferred, maybeDeferred
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 
 from hraft import limits
 from hraft.errors import ProposalDropped
+from hraft.turn_share import REQUESTS_TURN_SECONDS, SLICE_SECONDS, DeferredCall, TurnShare
 from hraft.web.messages import Request
-
-#: How much of one reactor turn may be used for requests, and for one slice of an expensive response.
-REQUESTS_TURN_SECONDS = 0.01
-SLICE_SECONDS = 0.002
-
 
 #: A single client has no others to wait for, and waiting costs a fifth of a read. So after a turn with one response, the next
 #: ones are sent immediately: twice as many after each such turn, up to this limit.
 IMMEDIATE_COUNT: Final = 32
 #: Steps of an expensive response that may run before its turn.
 IMMEDIATE_STEPS_COUNT: Final = 2
-#: A timer for the end of each turn would be too expensive. It is only started when requests have used this much time since it
-#: last fired, which may be some turns ago.
-CHECKED_SECONDS: Final = REQUESTS_TURN_SECONDS / 2
+#: After a turn with this many responses, all requests of a turn are received before the first one is answered.
+BATCH_COUNT: Final = 4
 
 T = TypeVar("T")
 #: Yields between steps that take a millisecond at most, and returns the result.
@@ -49,38 +44,20 @@ def at_once(steps: Steps[T]) -> T:
         return cast(T, stop.value)
 
 
-class DeferredCall:
-    """A call that waits for a later turn of the reactor. It may be cancelled more than once."""
-
-    __slots__ = ("_scheduler", "function")
-
-    def __init__(self, scheduler: Scheduler, function: Callable[[], object]) -> None:
-        self._scheduler = scheduler
-        self.function = function
-
-    def cancel(self) -> None:
-        """Cancel the call."""
-        self._scheduler.cancel(self)
-
-
-class Scheduler:
+class Scheduler(TurnShare):
     """Schedules the HTTP requests of one node."""
 
     def __init__(self, clock: IReactorTime) -> None:
-        self.clock = clock
-        #: Time that requests have used in this turn of the reactor. Above CHECKED_SECONDS, callers must call `check`.
-        self.used_seconds = 0.0
-        #: The same for the first steps of responses, in `run`.
+        super().__init__(clock, REQUESTS_TURN_SECONDS)
+        #: Time that the first steps of responses have used in this turn, in `run`.
         self._run_seconds = 0.0
-        #: Whether requests have used up their share of this turn.
-        self.is_over = False
-        self._waiting: dict[DeferredCall, None] = {}
         self._renderings: dict[_Rendering, None] = {}
-        self._next_turn: IDelayedCall | None = None
         #: What the next turn will send.
         self._unsent: deque[Callable[[], object]] = deque()
         #: Number of responses that are sent immediately, and what it was after the last turn.
         self.immediate_count = self._last_immediate_count = 0
+        #: Whether connections should answer new requests `later`, together with those of the other clients.
+        self.is_batching = False
 
     # --- small requests --------------------------------------------------------------------------
 
@@ -91,38 +68,15 @@ class Scheduler:
             send()
         else:
             self._unsent.append(send)
-            self._wake()
+            if self._next_turn is None:
+                self._wake()
 
-    def _send_all(self) -> None:
-        count = min(max(2, 2 * self._last_immediate_count), IMMEDIATE_COUNT) if len(self._unsent) == 1 else 0
-        self.immediate_count = self._last_immediate_count = count
-        try:
-            while self._unsent:
-                self._unsent.popleft()()
-        except Exception:  # A defect. The next turn continues with the other clients.
-            self._wake()
-            raise
-
-    def check(self) -> None:
-        """Update `is_over`, and start the timer that resets it in the next turn."""
-        self.is_over = self.used_seconds >= REQUESTS_TURN_SECONDS
-        self._wake()
-
-    def later(self, function: Callable[[], object]) -> DeferredCall:
-        """Call the function in a later turn, after the calls that already wait."""
-        call = DeferredCall(self, function)
-        self._waiting[call] = None
-        self._wake()
-        return call
-
-    def cancel(self, call: DeferredCall | _Rendering) -> None:
-        """Cancel a call or rendering. Do nothing if it is not waiting."""
-        self._waiting.pop(call, None)  # type: ignore[arg-type]
-        self._renderings.pop(call, None)  # type: ignore[arg-type]
-        is_needed = self._unsent or self._waiting or self._renderings or self.used_seconds > CHECKED_SECONDS
-        if self._next_turn is not None and not is_needed:
-            self._next_turn.cancel()
-            self._next_turn = None
+    def _send_all(self) -> int:
+        """Send the responses that wait, and return their number."""
+        unsent, count = self._unsent, len(self._unsent)
+        while unsent:
+            unsent.popleft()()
+        return count
 
     # --- expensive responses ---------------------------------------------------------------------
 
@@ -157,24 +111,31 @@ class Scheduler:
         """Return the number of incomplete renderings."""
         return len(self._renderings)
 
+    def stop_rendering(self, rendering: _Rendering) -> None:
+        """Run no more steps of a rendering."""
+        self._renderings.pop(rendering, None)
+        self._stop_timer_if_idle()
+
     # --- turns -----------------------------------------------------------------------------------
 
-    def _wake(self) -> None:
-        if self._next_turn is None:
-            self._next_turn = self.clock.callLater(0, self._turn)
+    def _has_work(self) -> bool:
+        return bool(self._unsent or self._waiting or self._renderings)
 
-    def _turn(self) -> None:
+    def _work(self) -> None:
+        self._run_seconds = 0.0
+        sent_count = self._send_all()
+        if self._waiting:
+            super()._work()
+            sent_count += self._send_all()
+        if sent_count:
+            count = min(max(2, 2 * self._last_immediate_count), IMMEDIATE_COUNT) if sent_count == 1 else 0
+            self.immediate_count = self._last_immediate_count = count
+            self.is_batching = sent_count >= BATCH_COUNT
+        if self._renderings:
+            self._render_slice()
+
+    def _render_slice(self) -> None:
         clock = self.clock
-        self._next_turn = None
-        self.used_seconds, self._run_seconds, self.is_over = 0.0, 0.0, False
-        if self._unsent:
-            self._send_all()
-        # Calls that are added meanwhile wait for the next turn.
-        for call in list(self._waiting):
-            if self.is_over:
-                break
-            if self._waiting.pop(call, call) is None:  # Otherwise an earlier call has cancelled it.
-                call.function()
         until_seconds = clock.seconds() + SLICE_SECONDS
         for rendering in list(self._renderings):
             if not rendering.run(lambda: clock.seconds() >= until_seconds):
@@ -182,8 +143,6 @@ class Scheduler:
             self._renderings.pop(rendering, None)
             if clock.seconds() >= until_seconds:
                 break
-        if self._waiting or self._renderings:
-            self._wake()
 
 
 class _Rendering:
@@ -210,7 +169,7 @@ class _Rendering:
 
     def _cancelled(self, _: Deferred[Any]) -> None:
         self._steps.close()
-        self._scheduler.cancel(self)
+        self._scheduler.stop_rendering(self)
 
 
 # --- large requests ---------------------------------------------------------------------------------

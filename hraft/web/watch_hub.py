@@ -22,15 +22,15 @@ from hraft import limits
 from hraft.kv.commands import TO_THE_LAST, is_within
 from hraft.kv.encoding import split
 from hraft.kv.history import Change, Event
+from hraft.turn_share import SLICE_SECONDS, WATCH_TURN_SECONDS
 from hraft.web.bodies import STEP_BYTES, STEP_RECORDS_COUNT, KeyDocument, RecordDocument, fill, record_document
 from hraft.web.problems import Problem, compacted, leaderless, stopping, too_many, too_slow, unknown_revision
-from hraft.web.turns import SLICE_SECONDS, Steps, at_once
+from hraft.web.turns import Steps, at_once
 
 #: Changed keys that are sent to all lagging watchers in one reactor turn. A larger revision takes several turns.
 WATCH_TURN_CHANGES_COUNT = 1000
-#: The same for the values of one revision, and the time after which the next turn continues with further changes or watchers.
+#: The same for the values of one revision.
 WATCH_TURN_BYTES = 256 * 1024
-WATCH_TURN_SECONDS = 0.005
 #: How often the hub checks for idle groups and for watchers that do not read.
 WATCH_LOOK_SECONDS = 1.0
 

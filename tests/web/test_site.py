@@ -14,6 +14,7 @@ from hraft import limits
 from hraft.kv.commands import Set
 from hraft.kv.results import Written
 from hraft.server.security import TLS_PROTOCOLS
+from hraft.turn_share import REQUESTS_TURN_SECONDS
 from hraft.web.server import (
     HTTP_CLOSE_TIMEOUT_SECONDS,
     HTTP_GRACE_SECONDS,
@@ -21,7 +22,6 @@ from hraft.web.server import (
     PIPELINED_SECONDS,
     REFUSED_LINGER_SECONDS,
 )
-from hraft.web.turns import REQUESTS_TURN_SECONDS
 
 LIMIT = limits.REQUEST_BODY_BYTES
 CHUNKED = b"POST /key HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n"
@@ -221,8 +221,7 @@ class SlowClientTests(SiteTestCase):
         scheduler = self.served.site.scheduler
         self.client.send(b"GET /status HTTP/1.1\r\nHost: h\r\nX-Slow: ")
         for _ in range(9):
-            scheduler.used_seconds = REQUESTS_TURN_SECONDS
-            scheduler.check()
+            scheduler.spend(REQUESTS_TURN_SECONDS)
             self.client.send(b"a")
             self.clock.advance(limits.REQUEST_TIMEOUT_SECONDS / 10)
         self.assertEqual(b"", self.client.received())
@@ -484,8 +483,7 @@ class HangingUpTests(SiteTestCase):
         self.node.at_once = False
         self.client.send(post(b'{"a":"b"}'))
         scheduler = self.served.site.scheduler
-        scheduler.used_seconds = REQUESTS_TURN_SECONDS
-        scheduler.check()
+        scheduler.spend(REQUESTS_TURN_SECONDS)
         self.node.asked[0].answer.callback(ToldApplied(1, Written(1, 1)))
         self.assertEqual(b"", self.client.received())
         self.client.hang_up()

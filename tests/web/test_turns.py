@@ -18,15 +18,15 @@ from web_doubles import Client, Served, TlsClient, WorkingClock, get, post
 from hraft import limits
 from hraft.errors import ProposalDropped
 from hraft.kv.commands import Set, SetMany
-from hraft.net.tls_connection import TLS_TURN_SECONDS, Secured
+from hraft.net.tls_connection import Secured
+from hraft.turn_share import REQUESTS_TURN_SECONDS, SLICE_SECONDS, TLS_TURN_SECONDS
 from hraft.web.messages import DONE, Request, Response
 from hraft.web.turns import (
+    BATCH_COUNT,
     BYTES_PER_MICROSECOND,
     KEY_COST_MICROSECONDS,
     LARGE_BODY_BYTES,
     LARGE_REQUESTS_MICROSECONDS,
-    REQUESTS_TURN_SECONDS,
-    SLICE_SECONDS,
     LargeRequests,
     Scheduler,
     Steps,
@@ -58,7 +58,7 @@ def turns_until_answered(served: Served, *clients: Client) -> list[float]:
 
 
 def test_large_pages_are_rendered_in_slices(served: Served) -> None:
-    """Three clients that read pages of 10,000 keys used to depose the leader."""
+    """Three clients that read pages of 10,000 keys must not depose the leader."""
     clients = [served.connect() for _ in range(3)]
     for client in clients:
         client.send(get("/v1/kv?limit=1000"))
@@ -193,6 +193,44 @@ def test_responses_of_one_turn_are_sent_together() -> None:
     assert answers_of_one_turn() == ([[200, 200, 200]], [[200, 200, 200]])
 
 
+def batching_clients(served: Served) -> list[Client]:
+    """Return clients that were answered in the same turn."""
+    served.site.scheduler.immediate_count = 0
+    clients = [served.connect() for _ in range(BATCH_COUNT)]
+    for client in clients:
+        client.send(get("/key/a"))
+    served.clock.advance(0)
+    return clients
+
+
+def test_requests_of_many_clients_are_answered_after_all_were_received() -> None:
+    """When a single client is left, its requests do not wait for the end of the turn."""
+    served = Served()
+    clients = batching_clients(served)
+    for client in clients:
+        client.send(get("/v1/kv/a"))
+    clients.pop().hang_up()
+    assert served.node.asked == []
+    served.clock.advance(0)
+    assert len(served.node.asked) == len(clients)
+    served.node.asked[0].answer.callback(1)
+    served.clock.advance(0)
+    clients[0].send(get("/v1/kv/a"))
+    assert len(served.node.asked) == len(clients) + 1
+
+
+def test_a_request_in_a_batch_may_arrive_in_parts_and_times_out() -> None:
+    served = Served()
+    complete, incomplete, *_ = batching_clients(served)
+    request = get("/key/a")
+    complete.send(request[:9])
+    incomplete.send(request[:9])
+    complete.send(request[9:] + request)
+    served.clock.advance(0)
+    served.clock.advance(limits.REQUEST_TIMEOUT_SECONDS)
+    assert (statuses(complete), statuses(incomplete)) == ([200, 200, 200], [200, 408])
+
+
 def test_a_response_that_cannot_be_sent() -> None:
     """The next turn sends the other responses."""
     clock, sent = Clock(), list[int]()
@@ -207,7 +245,7 @@ def test_a_response_that_cannot_be_sent() -> None:
 
 
 def test_an_error_in_a_rendering() -> None:
-    """It reaches whoever waits, and the next one is rendered."""
+    """The caller gets it, and the next one is rendered."""
     clock = Clock()
     scheduler = Scheduler(clock)
     outcomes: list[Any] = []
