@@ -102,10 +102,27 @@ def confirm_leadership(state: RaftState, leadership: Leadership) -> None:
     """Start the heartbeat round that waiting reads need, once an entry of this term is committed (Section 6.4, R1)."""
     if leadership.reads.confirming or state.commit_index < leadership.noop_index:
         return
-    leadership.reads.start_confirming(state.commit_index)
+    reads = leadership.reads
+    # When rounds follow each other quickly, the responses beyond a majority only delay the next one.
+    asked = reads.quickest_peers(state.configuration.voters, state.node_id) if reads.has_round_in_tick else leadership.progress
+    reads.has_round_in_tick, reads.unasked = True, []
+    reads.start_confirming(state.commit_index)
     for peer, progress in leadership.progress.items():
-        _send_heartbeat(state, leadership, peer, progress)
+        # A read on a follower also waits for the commit index.
+        if peer in asked or progress.sent_commit_index < state.commit_index:
+            _send_heartbeat(state, leadership, peer, progress)
+        else:
+            reads.unasked.append(peer)
     take_confirmed_reads(state, leadership)
+
+
+def tick_reads(state: RaftState, leadership: Leadership) -> None:
+    """Ask the other followers, too, if a round is not confirmed yet. So a follower that fails delays reads by a tick at most."""
+    reads = leadership.reads
+    for peer in reads.unasked:
+        if reads.confirming and peer in leadership.progress:
+            _send_heartbeat(state, leadership, peer, leadership.progress[peer])
+    reads.has_round_in_tick, reads.unasked = False, []
 
 
 def take_confirmed_reads(state: RaftState, leadership: Leadership) -> None:

@@ -425,6 +425,7 @@ def _tick_leader(state: RaftState, leadership: Leadership) -> None:
     if not _may_keep_leading(state, active):
         state.become_follower(state.term, None)
         return
+    leader.tick_reads(state, leadership)
     leader.tick_transfer(state, leadership)
     leader.transfer_if_behind(state, leadership)
     membership.promote_caught_up_learner(state, leadership)

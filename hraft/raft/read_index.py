@@ -1,6 +1,6 @@
 """Linearizable reads without a log entry (Section 6.4): the leader's commit index, once a majority has confirmed the leader.
 
-A round is one heartbeat to every follower, with a number that is unique within the term (R3). It confirms the reads that arrived
+A round is one heartbeat to the followers, with a number that is unique within the term (R3). It confirms the reads that arrived
 before it started (R2); later reads wait for the next round, so many reads share one. Periodic heartbeats are numbered as well.
 They confirm no reads, but show when a majority last accepted this node as the leader (Section 6.4.1).
 """
@@ -24,8 +24,11 @@ class ReadIndexRequests:
         self.confirming: list[int] = []
         self._confirming_round = 0
         self._read_index = 0
-        #: The last round that each peer has answered.
+        #: The last round that each peer has answered, in the order of these responses.
         self._acknowledged: dict[str, int] = {}
+        #: Whether a round for reads has begun since the last tick, and the peers that the last one has left out.
+        self.has_round_in_tick = False
+        self.unasked: list[str] = []
 
     @property
     def count(self) -> int:
@@ -48,14 +51,20 @@ class ReadIndexRequests:
     def acknowledge(self, peer: str, read_round: int) -> None:
         """Record that a peer has accepted this node as the leader after the round began."""
         if self._acknowledged.get(peer, 0) < read_round <= self.round:
+            self._acknowledged.pop(peer, None)
             self._acknowledged[peer] = read_round
+
+    def quickest_peers(self, voters: Collection[str], leader_id: str) -> list[str]:
+        """Return just enough voters for a majority with the leader: those that were the first to answer the latest rounds."""
+        ranked = [peer for peer in self._acknowledged if peer in voters]
+        ranked.sort(key=self._acknowledged.__getitem__, reverse=True)
+        return ranked[: quorum.majority_count(len(voters)) - (leader_id in voters)]
 
     def take_confirmed(self, voters: Collection[str], leader_id: str) -> tuple[ReadReady, ...]:
         """Return and remove the reads of the current round if a majority of the voters has confirmed it."""
-        agreeing = {peer for peer, read_round in self._acknowledged.items() if read_round >= self._confirming_round}
-        if not quorum.is_majority(agreeing | {leader_id}, voters):
+        if self.confirmed_round(voters, leader_id) < self._confirming_round:
             return ()
-        confirmed = tuple(ReadReady(read_id, self._read_index) for read_id in self.confirming)
+        confirmed = tuple([ReadReady(read_id, self._read_index) for read_id in self.confirming])
         self.confirming = []
         return confirmed
 

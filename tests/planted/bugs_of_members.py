@@ -238,8 +238,8 @@ READS = (
         "R3a",
         "a response to an earlier round confirms the current one",
         "raft/read_index",
-        "if read_round >= self._confirming_round}",
-        "if read_round > 0}",
+        "leader_id) < self._confirming_round:",
+        "leader_id) < 1:",
     ),
     bug("R3b", "all rounds have the same number", "raft/read_index", "        self.round += 1\n", "        self.round = 1\n"),
     bug(

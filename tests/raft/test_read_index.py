@@ -133,6 +133,31 @@ class ReadIndexTests(TestCase):
         solo.act(lambda: solo.node.remove("n2"))
         self.assertEqual([ReadReady(1, 2)], solo.reads)
 
+    def test_further_rounds_of_a_tick_ask_the_quickest_majority(self) -> None:
+        """The next tick asks the others if they are needed, and its first round asks all again."""
+        solo = Solo(log_of(configuration=FIVE), settings=Settings(10, 5))
+        solo.reign()
+        solo.act(lambda: solo.node.read_index(1))
+        for peer in ("n5", "n3", "n2", "n4"):
+            solo.hear(peer, accepted(2, 2, read_round=1))
+        self.assertEqual(["n3", "n5"], [to for to, _ in solo.act(lambda: solo.node.read_index(2))])
+        solo.hear("n3", accepted(2, 2, read_round=2))
+        self.assertEqual([ReadReady(1, 2)], solo.reads)
+        self.assertEqual([("n2", 2), ("n4", 2)], [(to, message.read_round) for to, message in solo.tick()])
+        solo.hear("n4", accepted(2, 2, read_round=2))
+        self.assertEqual([ReadReady(1, 2), ReadReady(2, 2)], solo.reads)
+        self.assertEqual(["n2", "n3", "n4", "n5"], [to for to, _ in solo.act(lambda: solo.node.read_index(3))])
+
+    def test_a_round_sends_a_new_commit_index_to_all_followers(self) -> None:
+        """The read may be that of the slower follower, which waits until it has applied the read index."""
+        solo = Solo()
+        solo.reign()
+        solo.act(lambda: solo.node.read_index(1))
+        solo.propose()
+        solo.hear("n2", accepted(2, 3, read_round=1))
+        sent = solo.act(lambda: solo.node.read_index(2))
+        self.assertEqual([("n2", 3), ("n3", 3)], [(to, message.leader_commit) for to, message in sent])
+
     def test_lost_round_is_in_the_next_heartbeat(self) -> None:
         """A heartbeat is a round of its own, so an answer to it confirms the round under way, too."""
         solo = Solo()
