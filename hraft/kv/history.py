@@ -34,10 +34,8 @@ class Event(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def size_bytes(self) -> int:
-        size_bytes = _EVENT_BYTES + len(self.key)
-        for record in (self.record, self.previous):
-            size_bytes += 0 if record is None else len(record.value)
-        return size_bytes
+        record, previous = self.record, self.previous
+        return _EVENT_BYTES + len(self.key) + (len(record.value) if record else 0) + (len(previous.value) if previous else 0)
 
 
 class Change(msgspec.Struct, frozen=True):

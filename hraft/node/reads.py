@@ -9,8 +9,8 @@ from collections import deque
 from collections.abc import Iterable
 from heapq import heapify, heappop, heappush
 from itertools import count
-from typing import NamedTuple
 
+import msgspec
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 
@@ -22,7 +22,7 @@ from hraft.raft.node import RaftNode
 from hraft.raft.types import WAITING_READS_COUNT, AppendEntries, ReadReady, Role
 
 
-class _Read(NamedTuple):
+class _Read(msgspec.Struct, frozen=True):
     """A pending read. `is_local`: its index must be applied on this node. A read of a follower is applied there."""
 
     deferred: Deferred[int]
@@ -198,7 +198,7 @@ class LeaderLease:
         """Return when the last confirmed round was sent; None if there is none, or if this node does not lead."""
         if self._node.role is not Role.LEADER or self._node.current_term != self._term:
             return None
-        confirmed_round = self._node.confirmed_round
+        confirmed_round = self._node.confirmed_round if self._rounds else 0
         while self._rounds and self._rounds[0][0] <= confirmed_round:
             self._confirmed_at = self._rounds.popleft()[1]
         return self._confirmed_at

@@ -18,6 +18,7 @@ from hraft.raft.types import Configuration, Entry, EntryKind, Snapshot
 
 #: As a number, because `b"\n" in command` first tries to convert the bytes to a number, and the exception costs 110 ns.
 _LINE_END = ord("\n")
+_COMMAND_LINE = b'{"index":%d,"term":%d,"kind":"command","command":%b}\n'
 
 _Position = Annotated[int, msgspec.Meta(ge=1, le=2**63 - 1)]
 _Name = Annotated[str, msgspec.Meta(min_length=1)]
@@ -58,7 +59,7 @@ _snapshots = msgspec.json.Decoder(_Snapshot)
 def new_entry(index: int, term: int, kind: EntryKind, command: bytes = b"", configuration: Configuration | None = None) -> Entry:
     """Create an entry with its line. The command is inserted unchanged."""
     if kind is EntryKind.COMMAND:
-        line = b'{"index":%d,"term":%d,"kind":"command","command":%b}\n' % (index, term, command)
+        line = _COMMAND_LINE % (index, term, command)
     elif kind is EntryKind.NOOP:
         line = b'{"index":%d,"term":%d,"kind":"noop"}\n' % (index, term)
     else:
@@ -92,10 +93,25 @@ def decode_entry(line: bytes) -> Entry:
 
 def decode_entries(data: bytes) -> tuple[Entry, ...]:
     """Decode any number of lines. Splits at newline bytes only, since text may contain other line separators of Unicode."""
+    if (entries := _decode_commands(data)) is not None:
+        return entries
     lines = data.split(b"\n")
     if lines.pop():
         raise BadMessage(f"the last of {len(lines) + 1} entries has no newline, so it may be cut off: {_shown(data[-80:])}")
     return tuple(decode_entry(line + b"\n") for line in lines)
+
+
+def _decode_commands(data: bytes) -> tuple[Entry, ...] | None:
+    """Decode all lines in one pass. Return None unless all are valid entries with commands."""
+    if len(data) > ENTRY_BYTES or not data.isascii():
+        return None
+    try:
+        records = _entries.decode_lines(data)
+    except (msgspec.DecodeError, RecursionError):
+        return None
+    kind = EntryKind.COMMAND
+    entries = [Entry(each.index, each.term, kind, _COMMAND_LINE % (each.index, each.term, each.command)) for each in records]
+    return tuple(entries) if encode_entries(entries) == data and data.count(_LINE_END) == len(entries) else None
 
 
 def check_command(command: bytes) -> None:

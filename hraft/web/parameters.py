@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Container, Mapping
+from functools import lru_cache
 from typing import Any, ClassVar, Final, Generic, TypeAlias, TypeVar
 from urllib.parse import unquote_to_bytes
 
@@ -134,7 +135,7 @@ class Words(Parameter[frozenset[str]], frozen=True):
         return {"type": "string"}
 
 
-class QueryParameters(msgspec.Struct, frozen=True):
+class QueryParameters(msgspec.Struct, frozen=True, eq=False):
     """The query parameters and conditional headers that an endpoint accepts."""
 
     parameters: tuple[Parameter[Any], ...] = ()
@@ -144,7 +145,7 @@ class QueryParameters(msgspec.Struct, frozen=True):
         """Return the parameters of a request. Raise Problem for unsupported parameters and headers."""
         if request.headers:
             check_headers(request, self.headers)
-        return self.parse(request.query) if request.query else {}
+        return _parse_cached(self, request.query) if request.query else {}
 
     def parse(self, query_string: bytes) -> Query:
         """Return the parameters of a query string, which may be empty. Raise Problem for unknown and repeated ones."""
@@ -166,6 +167,10 @@ class QueryParameters(msgspec.Struct, frozen=True):
             else:
                 raise bad(f"{name} is given twice")
         return query
+
+
+#: Most requests have one of a few queries, such as level=stale.
+_parse_cached = lru_cache(maxsize=32)(QueryParameters.parse)
 
 
 def check_headers(request: Request, supported: Container[bytes]) -> None:
