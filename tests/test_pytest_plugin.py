@@ -38,7 +38,7 @@ def test_a_node_that_is_killed_and_started_again(hraft_node: NodeProcess) -> Non
 
 
 def test_nodes_of_many_tests(tmp_path: Path) -> None:
-    """Each test has a new node, whatever the one before has done to its own. They share a process until a test ends it."""
+    """Each test has a new node, independent of earlier tests. They share a process until a test ends it."""
     host = NodeHost()
     nodes = [HostedNode(tmp_path / str(number), host) for number in range(4)]
 

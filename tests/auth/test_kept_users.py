@@ -81,7 +81,7 @@ def test_changed_file_is_loaded(tmp_path: Path) -> None:
 
 @pytest.mark.scenario("O21")
 def test_o21_a_mistake_changes_nothing(tmp_path: Path, logged: list[LogEvent]) -> None:
-    """It is told once, with its line; and what is right again is taken in."""
+    """The mistake is logged once with its line, and the corrected file is loaded."""
     edited = Edited(tmp_path / "users", ADA)
     edited.write(line_of(BOB) + b"\n{}\n")
     for _ in range(3):
@@ -159,7 +159,7 @@ def test_a_file_is_read_when_it_is_complete(tmp_path: Path) -> None:
 
 
 def test_file_that_others_can_write_is_not_loaded(tmp_path: Path, logged: list[LogEvent]) -> None:
-    """So others must not be able to; that they can read it is told."""
+    """So others must not be able to; that they can read it is reported."""
     edited = Edited(tmp_path / "users", ADA)
     edited.write(line_of(BOB), 0o666)
     edited.wait()

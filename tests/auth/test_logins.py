@@ -48,7 +48,7 @@ class LoginTests(SynchronousTestCase):
         self.addCleanup(globalLogPublisher.removeObserver, self.told.append)
 
     def ask(self, header: bytes | None, address: str = "192.0.2.1") -> User | str:
-        """The user, or the name of what is said instead."""
+        """The user, or the name of the error."""
         outcome: list[Any] = []
         asked = maybeDeferred(self.logins.user_of, header, address)
         self.thread.work()
@@ -88,7 +88,7 @@ class LoginTests(SynchronousTestCase):
         self.assertEqual(0, self.thread.work())
 
     def test_closed_connection_does_not_cancel_other_logins(self) -> None:
-        """One of those who wait for the same hash goes; the others are told."""
+        """One of the clients that wait for the same hash disconnects. The others get the result."""
         first, second = self.logins.user_of(RIGHT, "a"), self.logins.user_of(RIGHT, "a")
         first.addErrback(lambda _: None).cancel()  # type: ignore[union-attr]
         self.thread.work()

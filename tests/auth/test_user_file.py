@@ -1,4 +1,4 @@
-"""The file of users: what it may say, how a mistake is told, and how it is changed."""
+"""The user file: its format, its error messages, and how it is changed."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def test_what_is_written_is_read() -> None:
     ],
 )
 def test_a_mistake_has_its_line(line: bytes, reason: str) -> None:
-    """Whoever edits by hand is told where and what, and the secret is not repeated."""
+    """The error names the line and the problem, and does not repeat the secret."""
     with pytest.raises(BadUserFile, match=rf"^f, line 3: .*({reason})") as caught:
         parse_users("f", b"#\n" + line_of(ADA) + b"\n" + line)
     assert "hunter22" not in str(caught.value)
@@ -139,7 +139,7 @@ def test_a_link_stays_one(tmp_path: Path) -> None:
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can make files of other users")
 def test_planted_files_are_not_reused(tmp_path: Path) -> None:
-    """Where everybody can write, another user may have put an admin of theirs into the file, or a link under its name."""
+    """Where all users can write, another user may have put an admin of theirs into the file, or a link under its name."""
     tmp_path.chmod(0o1777)
     (tmp_path / "file").write_bytes(b"")
     (tmp_path / "link").symlink_to("elsewhere")

@@ -1,4 +1,4 @@
-"""A command line without a cluster: the client does what it is told, and nothing waits."""
+"""A command line without a cluster: the client is scripted, and nothing waits."""
 
 from __future__ import annotations
 

@@ -56,7 +56,7 @@ def test_a_whole_backup(tmp_path: Path) -> None:
     ids=["cut off", "changed", "empty", "a backup was interrupted"],
 )
 def test_the_last_good_one_stays(tmp_path: Path, client: Giving, code: int) -> None:
-    """Whatever went wrong is one line and an exit code that a cron job notices."""
+    """Any failure is one line and an exit code that a cron job notices."""
     (tmp_path / "b").write_bytes(b"the last good one")
     result, _ = run(client, "backup", str(tmp_path / "b"))
     assert (code, 1) == (result.exit_code, result.stderr.count("\n"))
@@ -73,7 +73,7 @@ def test_a_backup_that_could_not_be_restored(tmp_path: Path) -> None:
 
 
 def test_where_nothing_can_be_written(tmp_path: Path) -> None:
-    """Before anybody is asked; a sentence that says where and what to do, and not the system's numbers."""
+    """It fails before any request, with the path and a solution instead of an error number."""
     path = str(tmp_path / "missing" / "b")
     result, _ = run(Giving(WHOLE), "backup", path)
     expected = f"hraft: {path}.writing: No such file or directory; create the missing directory, or use another path\n"
@@ -93,7 +93,7 @@ def test_a_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_planted_files_are_not_reused(tmp_path: Path) -> None:
-    """Whoever can write to the directory must neither read the backup nor have it overwrite another file."""
+    """Another user who can write to the directory must neither read the backup nor have it overwrite another file."""
     (tmp_path / "precious").write_bytes(b"precious")
     (tmp_path / "b").symlink_to("precious")
     (tmp_path / "b.writing").symlink_to("precious")

@@ -1,4 +1,4 @@
-"""`hraft certs`, and how the command is told of certificates."""
+"""`hraft certs`, and the certificate options of the command."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class CertsTests(TestCase):
         self.assertEqual(["", ""], [objection_to_host(found.chain[0], host) for host in ("h", "::1")])
 
     def test_mistakes_are_one_line(self) -> None:
-        """That names the file, or what was said."""
+        """The line names the file or the argument."""
         folder = str(self.folder)
         self.certs("ca", folder)
         self.assertIn("already exists and is not overwritten", self.certs("ca", folder, code=2))
@@ -50,7 +50,7 @@ class CertsTests(TestCase):
 
 class OptionTests(TestCase):
     def test_half_a_pair(self) -> None:
-        """One line and exit code 2, before anybody is asked."""
+        """One line and exit code 2, before any request."""
         made = certificates.expired("localhost")
         result = CliRunner().invoke(main, ["--cert", made.certificate, "get", "a"])
         self.assertEqual((2, True), (result.exit_code, "cert and key are used together" in result.output), result.output)

@@ -102,7 +102,7 @@ class GetTests(TestCase):
         self.assertEqual("1", run(DoubleClient(get=PAIR), "get", "a", "--raw")[1])
 
     def test_for_a_terminal(self) -> None:
-        """Nothing that a terminal would obey: a value may come from anybody."""
+        """Nothing that a terminal would obey: a value may come from any client."""
         self.assertEqual("\\x1b[31m\\x00\n", run(DoubleClient(get=BINARY), "get", "a", is_terminal=True)[1])
 
     def test_for_a_script(self) -> None:
@@ -163,7 +163,7 @@ class PutAndDeleteTests(TestCase):
         self.assertIn("Ctrl-D", errors.getvalue())
 
     def test_conditions(self) -> None:
-        """As they were said, and never both."""
+        """They are passed on unchanged, and cannot be combined."""
         client = DoubleClient(put=PutResult(b"a", 7, 7, 1))
         run(client, "put", "a", "1", "--if-revision", "3", "--lease", "5")
         expected = {"lease": 5, "ttl_seconds": None, "if_revision": 3, "if_absent": False}
@@ -251,7 +251,7 @@ class ExitCodeTests(TestCase):
         self.assertEqual(("compacted", 40), (told["error"], told["oldest_revision"]))
 
     def test_a_transaction_that_is_no_json(self) -> None:
-        """Said before anything is asked."""
+        """The error comes before any request."""
         result, _ = run(DoubleClient(), "txn", stdin=b"{")
         self.assertEqual(2, result.exit_code)
         self.assertIn("the transaction is not valid JSON", result.stderr)
@@ -305,7 +305,7 @@ class ClusterTests(TestCase):
         self.assertIn("n2\tlearner", out)
 
     def test_members_as_the_leader_sees_them(self) -> None:
-        """A follower does not know how far anybody is, and any node may be named."""
+        """A follower does not have the progress of members, and any node may be named."""
         result, out = run(Seen({None: self.VIEW, "http://a:2": OWN}), "members")
         self.assertEqual((0, "n0\tleader\ta:1\ta:2\t0\t0.0 s\n"), (result.exit_code, out))
 
@@ -445,7 +445,7 @@ class WordTests(TestCase):
 
 
 def test_nothing_that_is_printed_controls_a_terminal() -> None:
-    """Ids, keys and texts of a cluster may come from anybody; a pipe gets them unchanged."""
+    """Ids, keys and texts of a cluster are untrusted; a pipe gets them unchanged."""
     for is_terminal in (True, False):
         out = Terminal() if is_terminal else io.StringIO()
         printing = Printing(False, out)

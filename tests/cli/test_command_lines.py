@@ -1,4 +1,4 @@
-"""The way into the `hraft` command: interrupted at any moment it is silent, and a wrong command line is told as was asked."""
+"""The entry point of `hraft`: an interrupt is always silent, and usage errors have the requested format."""
 
 from __future__ import annotations
 

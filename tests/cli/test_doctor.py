@@ -65,7 +65,7 @@ def look(name: str, seen: ClusterView | None = None, **changes: Any) -> Look:
 
 
 def bad(findings: list[Finding]) -> list[tuple[Level, str, str]]:
-    """What was found, but for what is well. Whatever is not well says what to do."""
+    """Return the findings that are problems. Each must have a solution."""
     assert all(bool(each.advice) == (each.level > Level.OK) for each in findings), findings
     return [(each.level, each.check, each.subject) for each in findings if each.level > Level.OK]
 
@@ -100,7 +100,7 @@ class ClusterTests(TestCase):
             self.assertIn(expected, found)
 
     def test_no_node_responds(self) -> None:
-        """Of a cluster that cannot be asked nothing more can be said."""
+        """An unreachable cluster has no further findings."""
         self.assertEqual([(Level.PROBLEM, "reachable", "n1")], self.found(Look("n1", "u", "gone")))
 
     def test_node_that_requires_a_login(self) -> None:

@@ -39,7 +39,7 @@ class LockClient:
 
 
 def test_who_holds_a_lock() -> None:
-    """The exit code answers whether anybody does."""
+    """The exit code shows whether the lock is held."""
     result, output = run(LockClient(), "lock", "--show", "backup")
     assert (result.exit_code, output) == (0, f"held by {HELD}; 1 waiting\n")
     result, output = run(LockClient(), "lock", "--show", "back")

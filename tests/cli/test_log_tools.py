@@ -1,4 +1,4 @@
-"""hraft log: what is told of a directory, sound or damaged; and that nothing is written."""
+"""`hraft log` reports on intact and damaged directories, and writes nothing."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_nothing_is_written(made: Made) -> None:
 
 @pytest.mark.parametrize("name", ["missing", "empty"])
 def test_no_data_directory(tmp_path: Path, name: str) -> None:
-    """A mistyped name makes no directory, and is told of as what it is."""
+    """A mistyped name makes no directory, and is reported."""
     (tmp_path / "empty").mkdir()
     result = run("log", "stat", str(tmp_path / name))
     assert (5, 1) == (result.exit_code, result.stderr.count("\n"))

@@ -112,7 +112,7 @@ def test_passwords_that_are_hard_to_type(file: str, password: str, reason: str, 
 
 
 def test_the_last_admin(file: str) -> None:
-    """Nobody could add nodes then, which is noticed late."""
+    """No user could add nodes then, which is noticed late."""
     for name, role in (("ada", "admin"), ("bob", "admin"), ("web", "read"), ("eve", "read")):
         run("add", file, name, "--role", role, "--no-password")
     assert "no user is an admin" not in run("remove", file, "bob")
@@ -139,7 +139,7 @@ def test_tokens_are_bounded(file: str) -> None:
 
 
 def test_no_option_takes_a_secret() -> None:
-    """Whoever may list processes could read it."""
+    """Any user who may list processes could read it."""
     names = {name for parameter in main.params for name in parameter.opts}
     assert {"--password", "--token"}.isdisjoint(names)
 

@@ -54,7 +54,7 @@ class GrpcTestCase(SiteTestCase):
         self.ends: dict[int, dict[str, str]] = {}
 
     def talk(self) -> None:
-        """Exchange data until nobody has more to say."""
+        """Exchange data until both ends are idle."""
         while True:
             data = self.h2.data_to_send()
             if data and not self.client.is_closed:
@@ -140,7 +140,7 @@ class CallTests(GrpcTestCase):
         self.assertIn('"%C3%83%C2%A9%25"', self.ends[number]["grpc-message"])
 
     def test_what_is_no_message(self) -> None:
-        """Code 13, whatever is wrong."""
+        """Every kind of damage gives code 13."""
         for data in (b"\0\0\0\0\1\x0b", b"\0\0\0\0\5a", b"\1\0\0\0\1x"):
             number = self.open("KV/Range", **{"grpc-encoding": "gzip"})
             self.h2.send_data(number, data, end_stream=True)
@@ -148,7 +148,7 @@ class CallTests(GrpcTestCase):
             self.assertEqual("13", self.ends[number]["grpc-status"])
 
     def test_compressed_requests(self) -> None:
-        """As Python's grpcio sends them when told to. One that becomes too large is refused."""
+        """As Python's grpcio sends them on request. One that becomes too large is refused."""
         for value, code in ((b"x" * 1000, "0"), (b"x" * grpc.REQUEST_BYTES, "3")):
             message = gzip.compress(encode(m.PutRequest(b"a", value)))
             number = self.open("KV/Put", **{"grpc-encoding": "gzip"})
@@ -165,7 +165,7 @@ class CallTests(GrpcTestCase):
         self.assertIn("larger than max (2097153 vs. 2097152)", self.ends[number]["grpc-message"])
 
     def test_other_clients_of_http2(self) -> None:
-        """They are told what this is."""
+        """The response explains what this service is."""
         number = self.open("KV/Range", **{"content-type": "text/html"})
         self.talk()
         self.assertEqual("415", self.heads[number][":status"])

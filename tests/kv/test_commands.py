@@ -133,20 +133,20 @@ class CommandTests(TestCase):
 
     @given(COMMANDS)
     def test_a_command_is_one_line_of_json(self, command: Command) -> None:
-        """The journal splits at newlines, whatever bytes a client chose."""
+        """The journal splits at newlines, and clients may send any bytes."""
         line = encode_command(command)
         self.assertNotIn(b"\n", line)
         self.assertIsInstance(json.loads(line.decode()), dict)
 
     def test_what_is_no_command_is_one_error(self) -> None:
-        """Whoever reads commands handles one error, not those of a JSON library."""
+        """The caller handles one error, not those of a JSON library."""
         for name, line in NOT_COMMANDS.items():
             with self.subTest(name), self.assertRaises(BadCommand):
                 decode_command(line)
 
     @given(st.binary(max_size=60))
     def test_random_bytes_are_one_error(self, line: bytes) -> None:
-        """Nothing but BadCommand comes out of the decoder, whatever goes in."""
+        """Nothing but BadCommand comes out of the decoder, for any input."""
         try:
             decode_command(line)
         except BadCommand:

@@ -63,7 +63,7 @@ def test_a_key_that_is_set_again_stays(store: KeyValueStore) -> None:
 
 
 def test_a_snapshot_continues_where_it_was_taken(store: KeyValueStore) -> None:
-    """Nodes with and without the snapshot must remove the same keys with each entry, whatever the order of attaching was."""
+    """Nodes with and without the snapshot must remove the same keys with each entry, for any order of attaching."""
     store.apply(3, encode_command(GrantLease(10)))
     store.apply(4, encode_command(Transaction(then=tuple(Put(b"%d-" % number, b"", 3) for number in range(5)))))
     expire(store, 3, 1)

@@ -39,7 +39,7 @@ def event(revision: int, size_bytes: int = 0) -> Event:
 
 class HistoryTests(TestCase):
     def test_the_oldest_go_first(self) -> None:
-        """A watcher that comes back too late must be told so: `oldest_revision` says from where on nothing is missing."""
+        """A watcher that comes back too late must get an error: the history is complete from `oldest_revision` on."""
         history = History(store_limits=StoreLimits(history_events_count=3))
         for revision in range(1, 6):
             history.add([event(revision)])
@@ -47,7 +47,7 @@ class HistoryTests(TestCase):
         self.assertEqual([3, 4, 5], [change.revision for change in history.changes_after(2)])
 
     def test_a_revision_is_dropped_as_a_whole(self) -> None:
-        """Half of a transaction would be told as if it were all of it."""
+        """Half of a transaction would be sent as if it were all of it."""
         history = History(store_limits=StoreLimits(history_events_count=3))
         history.add([event(1), event(1), event(1)])
         history.add([event(2)])
@@ -71,7 +71,7 @@ class HistoryTests(TestCase):
         self.assertEqual(3, store.oldest_revision)
 
     def test_one_that_is_too_large_alone(self) -> None:
-        """Nothing can be told then, and that is said."""
+        """The history is empty then, and reports the gap."""
         history = History(store_limits=StoreLimits(history_bytes=100))
         history.add([event(1, 4_000)])
         self.assertEqual((0, 1), (len(history), history.oldest_revision))
@@ -88,7 +88,7 @@ class SessionTests(TestCase):
 
     @pytest.mark.scenario("C1", "C2", "C3")
     def test_an_expired_answer_is_refused(self) -> None:
-        """Never done again in silence: what is not known any more is said to be so."""
+        """A write whose result was dropped fails, and is never silently executed again."""
         sessions = Sessions(StoreLimits(session_answers_count=2))
         sessions.open(1)
         for serial in (1, 3, 2, 7):
@@ -99,7 +99,7 @@ class SessionTests(TestCase):
 
     @pytest.mark.scenario("C2")
     def test_the_longest_unused_client_goes_first(self) -> None:
-        """And is refused from then on, whatever serial it says."""
+        """And is refused from then on, with any serial."""
         sessions = Sessions(StoreLimits(sessions_count=2))
         sessions.open(1)
         sessions.open(2)
@@ -111,7 +111,7 @@ class SessionTests(TestCase):
         self.assertEqual("session_expired", self.code(sessions, 3, 1))
 
     def test_bytes_are_bounded(self) -> None:
-        """Answers may be long: the client that keeps most forgets its older ones, and nobody else loses anything."""
+        """Answers may be long: the client that keeps most forgets its older ones, and no other client loses anything."""
         sessions = Sessions(StoreLimits(sessions_bytes=1_000))
         sessions.open(1)
         self.done(sessions, 1, 1)
@@ -127,7 +127,7 @@ class SessionTests(TestCase):
         self.assertEqual((0, 0), (len(sessions), sessions._size_bytes))
 
     def test_a_session_may_end_by_its_own_write(self) -> None:
-        """By closing itself, or by opening another where there is room for one: nobody's command may stop every node."""
+        """By closing itself, or by opening another where there is room for one: no command may stop every node."""
         for command, limits_of_it in ((CloseSession(1), StoreLimits()), (OpenSession(), StoreLimits(sessions_count=1))):
             store = KeyValueStore(limits_of_it)
             store.apply(1, encode_command(OpenSession()))
@@ -189,7 +189,7 @@ class TransactionLimitTests(TestCase):
         return store.apply(2, encode_command(Transaction((), operations)))
 
     def test_too_many_keys_to_delete(self) -> None:
-        """An entry is carried out in one go, while everybody waits: what would take too long is refused, all of it."""
+        """An entry is carried out in one go, while all clients wait: what would take too long is refused, all of it."""
         store = self.store(limits.DELETE_KEYS_COUNT + 1)
         refused = self.transact(store, Put(b"!", b"1"), DeleteRange(b"0", b""))
         self.assertEqual("too_many_keys", getattr(refused, "code", refused))
@@ -219,7 +219,7 @@ class TransactionLimitTests(TestCase):
         self.assertIsInstance(self.transact(store, put, *[get] * 3), Transacted, "its old value is not read")
 
     def test_too_many_keys_to_compare(self) -> None:
-        """A comparison visits its whole range, and everybody waits for it; nobody is told what it would have found."""
+        """A comparison visits its whole range while all clients wait. The error does not reveal its result."""
         store = self.store(limits.TRANSACTION_KEYS_COUNT // 2)
         everything = Compare(b"", "version", ">", 0, b"")
         for count, code in ((2, None), (3, "too_many_keys")):
@@ -285,7 +285,7 @@ def known(sessions: Sessions, clients: Iterable[int]) -> list[int]:
 
 
 def test_large_answers_cost_only_the_user_who_asked_for_them() -> None:
-    """One user must not make everybody's repeated writes fail. Many sessions with large answers are no way around that."""
+    """One user must not make the retries of others fail. Many sessions with large answers are no way around that."""
     sessions = Sessions(StoreLimits(sessions_bytes=50_000))
     for client in range(1, 11):
         sessions.open(client, "ada")

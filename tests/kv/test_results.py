@@ -9,7 +9,7 @@ from hraft.kv.results import Refused, Written, decode_result, encode_result, res
 
 class ResultTests(TestCase):
     def test_results_come_back(self) -> None:
-        """A forwarded write is answered from what the leader's store said, so that must survive the journey."""
+        """A forwarded write returns the result of the leader's store, so encoding must preserve it."""
         for result in (Written(7, 3), Refused("why not")):
             self.assertEqual(result, decode_result(encode_result(result)))
 

@@ -59,7 +59,7 @@ class StoreTests(TestCase):
         self.assertEqual(Record(b"3", 4, 4, 1), self.store.get(b"a"))
 
     def test_many_keys_make_one_revision(self) -> None:
-        """An atomic write is one change: nobody can name a revision between its keys."""
+        """An atomic write is one change: there is no revision between its keys."""
         self.apply(Set(b"b", b"0"))
         self.assertEqual(Written(2, 3), self.apply(SetMany(((b"c", b"1"), (b"b", b"2"), (b"a", b"3")))))
         self.assertEqual(

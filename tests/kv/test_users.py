@@ -34,7 +34,7 @@ class KeyTests(TestCase):
             self.assertEqual((True, may_write), (asked.may("read", b"", TO_THE_LAST), asked.may("write", b"k", None)))
 
     def test_who_may_write_may_read(self) -> None:
-        """And not the other way about; and a reader's rule lets nobody write."""
+        """The reverse is not true, and a rule of a reader never permits writing."""
         asked = user(Rule(b"w/", "write"), Rule(b"r/", "read"))
         self.assertEqual((True, True), (asked.may("read", b"w/1", None), asked.may("write", b"w/1", None)))
         self.assertEqual((True, False), (asked.may("read", b"r/1", None), asked.may("write", b"r/1", None)))
@@ -53,7 +53,7 @@ class KeyTests(TestCase):
 
     @given(RULES, st.sampled_from(KEYS), st.one_of(st.none(), st.sampled_from(KEYS)), st.sampled_from(["read", "write"]))
     def test_a_range_is_its_keys(self, rules: list[Rule], start: bytes, end: bytes | None, access: Access) -> None:
-        """Whoever may have a range may have each key in it: no way around a rule by asking for many."""
+        """Access to a range requires access to each key in it: no way around a rule by asking for many."""
         if user(*rules).may(access, start, end):
             for key in KEYS:
                 if is_within(key, start, end) and not (end is None and key != start):
@@ -62,7 +62,7 @@ class KeyTests(TestCase):
 
     @given(SHORT)
     def test_a_rule_gives_its_prefix(self, prefix: bytes) -> None:
-        """Whoever has a prefix may list it."""
+        """A user with a rule for a prefix may list it."""
         self.assertTrue(user(Rule(prefix, "write")).may("write", prefix, prefix_end(prefix)))
 
     def test_secrets_are_not_shown(self) -> None:
@@ -94,7 +94,7 @@ class StoreTests(TestCase):
         self.assertEqual([], list(self.store.changes_after(0)))
 
     def test_no_change_is_lost(self) -> None:
-        """The second of two admins who change a user at the same time, or add the same one, is told."""
+        """The second of two admins who change a user at the same time, or add the same one, gets an error."""
         self.apply(3, SetUser(User("ada", "admin")))
         for replaces in (0, 2):
             self.assertEqual("user_changed", self.apply(4, SetUser(User("ada", "read"), replaces)))

@@ -82,7 +82,7 @@ class AddressTests(TestCase):
         self.assertLess(len(str(caught.exception)), 400)
 
     def test_all_interfaces_are_reached_at_localhost(self) -> None:
-        """Nobody can dial every interface."""
+        """A wildcard address cannot be dialled."""
         for text in (":7", "0.0.0.0:7", "[::]:7"):
             self.assertEqual(Address("localhost", 7), advertised(parse_listening(text)))
         self.assertEqual(Address("localhost", 7), parse_target(":7"))
@@ -143,7 +143,7 @@ class EndpointStringTests(TestCase):
 @example("é:1")
 @example(":0")
 def test_only_bad_address(text: str) -> None:
-    """Whatever is typed, there is an address or BadAddress, and never another exception."""
+    """Any input gives an address or BadAddress, and never another exception."""
     for parse in (parse_address, parse_listening, parse_target, parse_advertised):
         try:
             where = parse(text)

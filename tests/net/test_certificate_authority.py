@@ -21,7 +21,7 @@ class AuthorityTests(TestCase):
         self.folder = tmp_path / "deep" / "certs"
 
     def test_only_the_owner_reads_keys(self) -> None:
-        """Whatever the umask is."""
+        """With any umask."""
         old = os.umask(0)
         self.addCleanup(os.umask, old)
         make_authority(str(self.folder))

@@ -83,7 +83,7 @@ class RenewalTests(SynchronousTestCase):
         self.assertIn("info HTTPS: using new certificates", self.lines[0])
 
     def test_files_are_looked_at_seldom(self) -> None:
-        """Whatever number of clients connects."""
+        """The number of connecting clients does not matter."""
         looks = []
         self.patch(self.live, "_stamp_of_files", lambda: looks.append(1) or self.live._stamp)
         for _ in range(100):

@@ -62,7 +62,7 @@ class FileTests(TestCase):
         self.assertEqual((), found.warnings)
 
     def test_each_is_named_with_its_reason(self) -> None:
-        """Whoever has seven options about files must not have to guess."""
+        """Seven options take files, so the operator must not have to guess."""
         made, missing = self.made, str(self.folder / "missing.pem")
         text, old = self.file("text", b"hello"), certificates.expired("localhost")
         young = certificates.node("localhost", age_days=-3)
@@ -124,7 +124,7 @@ class FileTests(TestCase):
             self.assertIn(expected, message)
 
     def test_a_key_with_a_passphrase(self) -> None:
-        """Nobody is there to type it."""
+        """A service cannot prompt for it."""
         key = serialization.load_pem_private_key(Path(self.made.key).read_bytes(), None)
         locked = key.private_bytes(
             serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.BestAvailableEncryption(b"secret")

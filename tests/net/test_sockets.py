@@ -24,7 +24,7 @@ class ListenTests(SynchronousTestCase):
     """Real sockets on this machine, of ports the system chose."""
 
     def listening(self, where: Address | Endpoint) -> set[str]:
-        """Listen, let go at the end of the test, and return the interfaces."""
+        """Listen, close the ports at the end of the test, and return the interfaces."""
         listener = listen(reactor, where, Factory())
         ports: list[Any] = list(listener._ports)
         for port in ports:

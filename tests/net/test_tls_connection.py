@@ -1,4 +1,4 @@
-"""Connections under TLS: who may talk to whom, what each is told who may not, and that nothing stays."""
+"""TLS connections: which peers are accepted, which errors the others get, and that nothing leaks."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class TlsTestCase(SynchronousTestCase):
         self.assertEqual([], ends.clock.getDelayedCalls())
 
     def refused(self, ends: Ends) -> str:
-        """Why the client's end did not connect. Nothing was said by either, and both ends are closed."""
+        """Why the client's end did not connect. Nothing was sent by either, and both ends are closed."""
         error = self.failureResultOf(ends.connecting, HandshakeFailed)
         self.assertEqual((b"", b"", True), (ends.client.received, ends.server.received, ends.is_over))
         return str(error.value)
@@ -44,7 +44,7 @@ class TlsTestCase(SynchronousTestCase):
 
 class ResumptionTests(TestCase):
     def test_nothing_is_resumed(self) -> None:
-        """Whoever was let in by a certificate shows it each time, though it keeps what TLS gave it to save the trouble."""
+        """A client presents its certificate on each connection, even if it has kept the TLS session."""
         context = ssl.create_default_context(cafile=certificates.ca())
         for version in (ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3):
             context.maximum_version = version
@@ -75,7 +75,7 @@ class ResumptionTests(TestCase):
 
 class RightTests(TlsTestCase):
     def test_both_talk(self) -> None:
-        """Whoever is dialled is who was meant, and shows it."""
+        """The server proves that it is the dialled host."""
         for made, host in ((certificates.node("localhost"), "localhost"), (certificates.node("10.1.2.3"), "10.1.2.3")):
             ends = self.ends(server(made), dialler(), host)
             self.assertIs(ends.client, self.successResultOf(ends.connecting))
@@ -153,7 +153,7 @@ class WrongTests(TlsTestCase):
             self.assertEqual(f"the certificate is valid for localhost, not for {host}", self.refused(ends))
 
     def test_another_authority(self) -> None:
-        """Anybody can sign anything."""
+        """A signature counts only if its authority is trusted."""
         ends = self.ends(server(certificates.node("localhost", by="other")), dialler())
         self.assertIn("the certificate was issued by an unknown authority", self.refused(ends))
         self.assertEqual(
@@ -201,7 +201,7 @@ class WrongTests(TlsTestCase):
 @pytest.mark.scenario("O3", "O18")
 class OtherLanguageTests(TlsTestCase):
     def test_plain_bytes_where_tls_is_spoken(self) -> None:
-        """They are told so, in the one way that is safe, and closed at once."""
+        """They get an error, in the one way that is safe, and closed at once."""
         ends = self.ends(server(certificates.node("localhost")), None)
         ends.client.say(b"GET / HTTP/1.1\r\n\r\n")
         ends.flush()
@@ -209,7 +209,7 @@ class OtherLanguageTests(TlsTestCase):
         self.assertEqual("the received data is not TLS", ends.accepted.objection)
 
     def test_tls_where_plain_bytes_are_spoken(self) -> None:
-        """Whoever dials hears no handshake, but something else."""
+        """The client receives other data instead of a handshake."""
         ends = Ends(None, dialler())
         self.addCleanup(self.leave, ends)
         ends.server.say(b"220 welcome to something else\r\n")

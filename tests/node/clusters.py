@@ -125,7 +125,7 @@ class Member:
         return self.service
 
     def crash(self) -> None:
-        """Killed: nothing is finished, nobody is told."""
+        """Kill the node without finishing any work or notifying its peers."""
         self.transport.crash()
         self.writer.die()
         self.background.die()

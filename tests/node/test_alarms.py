@@ -127,7 +127,7 @@ class RoomTests(TestCase):
         self.assertTrue(all(check.is_ok for check in self.service.liveness()), "it need not be killed for that")
 
     def test_what_frees_room(self) -> None:
-        """Deletes and the ends of leases; whatever may put anything does not."""
+        """Deletes and the ends of leases free space; a command that may put a key does not."""
         put, gone = Put(b"a", b"1"), DeleteRange(b"a", b"b")
         for command in (Delete(b"a"), RevokeLease(4), Transaction((), (gone,), ())):
             self.assertTrue(frees_room(encode_command(command)), command)
@@ -192,7 +192,7 @@ class ReadyTests(TestCase):
         self.assertEqual([[], [], []], [self.failed(node_id) for node_id in self.cluster.members])
 
     def test_a_node_that_is_no_member(self) -> None:
-        """It serves nobody, although it runs."""
+        """It serves no requests, although it runs."""
         stranger = self.cluster.member("node9")
         stranger.start()
         self.cluster.run(1.0)
@@ -232,7 +232,7 @@ class SharedTests(TestCase):
 
     @pytest.mark.scenario("O16")
     def test_the_leader_lists_full_disks(self) -> None:
-        """Whoever asks one node learns of all; the leader itself is ready, and takes writes."""
+        """One node lists the alarms of all; the leader itself is ready, and takes writes."""
         first, second = (member.node_id for member in self.cluster.followers())
         self.free_bytes[first] = MIB
         self.cluster.run(3.0)
@@ -248,7 +248,7 @@ class SharedTests(TestCase):
 
     @pytest.mark.scenario("O16")
     def test_it_is_over_when_there_is_room(self) -> None:
-        """Or nobody would believe the list."""
+        """Outdated alarms would make the list unreliable."""
         other = self.cluster.followers()[0].node_id
         self.free_bytes[other] = MIB
         self.cluster.run(3.0)
@@ -267,7 +267,7 @@ class SharedTests(TestCase):
         self.assertEqual([], self.listed())
 
     def test_a_follower_is_told_how_far_the_others_are(self) -> None:
-        """For whoever looks at its page; what was said is not believed for long, nor of another leader."""
+        """The dashboard shows it. The report expires soon, and when the leader changes."""
         follower = self.cluster.followers()[0].service
         self.assertEqual({}, dict(follower.member_views()))
         follower.request_member_views()

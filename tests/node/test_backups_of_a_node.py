@@ -34,7 +34,7 @@ def hash_of(member: Member) -> str:
 
 class BackupTests(SynchronousTestCase):
     def test_of_any_node(self) -> None:
-        """Its index is that of the state which is in it, whatever is written while it is made; the members are those of then."""
+        """Its index and members match its state, despite concurrent writes."""
         cluster = Cluster().bootstrap(3)
         cluster.write_many(50)
         cluster.settle()

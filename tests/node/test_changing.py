@@ -47,7 +47,7 @@ class ChangingTests(SynchronousTestCase):
 
     @pytest.mark.scenario("M10")
     def test_remove_the_leader(self) -> None:
-        """It hands over first, so that clients need not wait for an election timeout; whoever is asked, also itself."""
+        """It hands over first, so that clients need not wait for an election timeout. Any node accepts the request."""
         for by in (self.node1, self.node0):
             with self.subTest(by.node_id):
                 self.setUp()
@@ -114,7 +114,7 @@ class ChangingTests(SynchronousTestCase):
         self.assertEqual(3, len(self.voters()))
 
     def test_transfer(self) -> None:
-        """To a member that is named, to whoever is best, to who leads already."""
+        """The target is a named member, the best member, or the current leader."""
         self.assertEqual("node2", self.change(Change.TRANSFER, "node2").value.node_id)
         self.assertEqual("node2", self.cluster.the_leader().node_id)
         outcome = self.change(Change.TRANSFER, "")
@@ -123,14 +123,14 @@ class ChangingTests(SynchronousTestCase):
         self.assertEqual(ChangeOutcome(0, leader), self.change(Change.TRANSFER, leader).value)
 
     def test_transfer_to_one_that_is_cut_off(self) -> None:
-        """It does not take over, which is said in time, and nothing else has changed."""
+        """It does not take over, which is reported in time, and nothing else has changed."""
         self.cluster.network.isolate("node2", self.cluster.members)
         outcome = self.change(Change.TRANSFER, "node2")
         self.assertIn("node2 did not take over in time: node0 is still the leader", self.refusal(outcome))
         self.assertIsNone(self.cluster.write("a", "1").error)
 
     def test_the_leader_is_cut_off_with_the_change(self) -> None:
-        """Nobody knows then whether the change will be; and a client that asks again is told."""
+        """The outcome is unknown, and a client that retries gets the result."""
         self.cluster.network.isolate("node0", self.cluster.members)
         outcome = self.change(Change.REMOVE, "node2", self.node0)
         self.assertIsInstance(outcome.error, (OutcomeUnknown, NotLeader))

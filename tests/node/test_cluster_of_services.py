@@ -240,7 +240,7 @@ class ReadTests(ThreeNodes):
     """confirm_read."""
 
     def test_on_the_leader_and_on_a_follower(self) -> None:
-        """Whoever is told that its write is done finds it, on any node, at once."""
+        """An acknowledged write can be read on any node at once."""
         for number, member in enumerate([self.leader, self.follower, self.other]):
             applied = self.cluster.write(f"k{number}", "v").value
             read = self.cluster.wait_for(member.service.confirm_read())
@@ -317,7 +317,7 @@ class ReadTests(ThreeNodes):
 
 
 class QuickDiskTests(SynchronousTestCase):
-    """Disks so fast that small saves are done before anybody looks away."""
+    """Disks so fast that small saves are done within the same reactor turn."""
 
     def test_writes_by_one_and_by_many(self) -> None:
         """What is saved within a turn is answered like everything else, each exactly once."""

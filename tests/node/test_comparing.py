@@ -1,4 +1,4 @@
-"""Members compare their states in the background: a difference is found and told to all; nothing else ever is (O14)."""
+"""Members compare their states in the background. All of them report a difference, without false alarms (O14)."""
 
 from __future__ import annotations
 
@@ -60,14 +60,14 @@ class ComparingTests(TestCase):
 
     @pytest.mark.scenario("O14")
     def test_equal_states(self) -> None:
-        """Compared again and again, in an idle cluster too; and nobody is troubled."""
+        """The check is repeated, also in an idle cluster."""
         self.cluster.run(21.0)
         self.assertGreaterEqual(compared_count(self.cluster.the_leader()), 3)
         self.assertEqual([None] * 3, self.alarms())
 
     @pytest.mark.scenario("O14")
     def test_a_member_that_differs(self) -> None:
-        """Everybody knows who it is, at which entry, and all hashes; it says itself that it is not ready, and the others are."""
+        """All nodes report the member, the entry and the hashes. Only that member is not ready."""
         other = self.cluster.followers()[0]
         spoil(other)
         alarm = self.until_all_know()
@@ -110,7 +110,7 @@ class ComparingTests(TestCase):
         self.assertEqual(other.node_id in self.until_all_know().members, True)
 
     def test_it_is_forgotten_when_no_leader_says_it(self) -> None:
-        """A leader that compares nothing would leave it standing for ever, on itself and on whoever it was told of it."""
+        """Otherwise the alarm would never end under a leader that does not compare states."""
         spoil(self.cluster.followers()[0])
         self.until_all_know()
         for member in self.cluster.running():
@@ -200,7 +200,7 @@ class ComparingTests(TestCase):
 
 class TwoMembersTests(TestCase):
     def test_a_difference_of_two(self) -> None:
-        """Where there is no majority nobody can know who is right: both are named."""
+        """Without a majority, the correct state is unknown."""
         cluster = Cluster(seed=8, precautions=CHECKED).bootstrap(2)
         cluster.write("a", "1")
         cluster.settle()

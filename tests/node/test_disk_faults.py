@@ -122,7 +122,7 @@ class FullTests(DiskFaults):
 
     @pytest.mark.scenario("D3")
     def test_on_the_only_node(self) -> None:
-        """Nobody else can commit: a client's write is not there before there is room, and nobody was told that it was."""
+        """No other node can commit, so the write is neither applied nor acknowledged until there is space."""
         cluster = Cluster().bootstrap(1)
         node0 = cluster.the_leader()
         repair = self.break_save(node0, StorageFull("no space left on device"))
@@ -158,7 +158,7 @@ class FailedTests(DiskFaults):
 
     @pytest.mark.scenario("D1")
     def test_a_leader_halts_without_a_word(self) -> None:
-        """No reply to the client, no message to a peer, no further save; the process is told to end."""
+        """No reply to the client, no message to a peer, no further save; the process is asked to exit."""
         self.break_save(self.leader, StorageFailed("fdatasync: EIO"))
         outcome = Outcome(self.leader.service.propose(set_command("a", "1")))
         self.cluster.run(0.002)
@@ -198,7 +198,7 @@ class FailedTests(DiskFaults):
 
     @pytest.mark.scenario("D2")
     def test_the_cluster_keeps_what_it_acknowledged(self) -> None:
-        """The node that halted comes back with whatever its disk kept, and catches up."""
+        """The node that halted comes back with the data that its disk kept, and catches up."""
         self.assertIsNone(self.cluster.write("a", "1").error)
         repair = self.break_save(self.leader, StorageFailed("fdatasync: EIO"))
         self.leader.service.propose(set_command("b", "2"))
@@ -212,7 +212,7 @@ class FailedTests(DiskFaults):
         self.assertEqual(("1", "3", 1), (self.leader.get("a"), self.leader.get("c"), len(self.cluster.states())))
 
     def test_a_log_that_cannot_be_read_stops_the_start(self) -> None:
-        """At once, to whoever starts the service: not a node that is half alive."""
+        """The start fails at once, so that no node is left half running."""
         self.follower.crash()
 
         def corrupted() -> None:
@@ -242,7 +242,7 @@ class HungTests(DiskFaults):
 
     @pytest.mark.scenario("D15")
     def test_followers_hung_and_the_leader_too(self) -> None:
-        """Whoever waits is told that nobody knows."""
+        """Waiting clients get an unknown outcome."""
         for member in self.cluster.members.values():
             member.writer.hang()
         outcome = Outcome(self.leader.service.propose(set_command("a", "1")))

@@ -18,7 +18,7 @@ from hraft.storage.storage import Storage
 
 
 class JoiningTests(SynchronousTestCase):
-    """Nobody is taken in who could harm the quorum, and asking twice is harmless."""
+    """A node that could harm the quorum cannot join, and joining twice is harmless."""
 
     def setUp(self) -> None:
         self.cluster = Cluster().bootstrap(2)
@@ -54,7 +54,7 @@ class JoiningTests(SynchronousTestCase):
         self.assertEqual(["node0", "node1", "node2"], self.voters())
 
     def test_through_a_follower(self) -> None:
-        """Whoever joins need not know who leads."""
+        """A joining node does not need the address of the leader."""
         outcome = self.finished(self.cluster.join(self.newcomer(), by=self.node1))
         self.assertEqual(JoinOutcome("voter"), outcome.value)
 
@@ -92,7 +92,7 @@ class JoiningTests(SynchronousTestCase):
         self.assertEqual(last_index, self.cluster.the_leader().service.status().last.index)
 
     def test_several_at_once(self) -> None:
-        """One change at a time is the algorithm's rule; whoever comes second waits instead of being turned away."""
+        """Raft allows one change at a time. The second join waits and is not refused."""
         outcomes = [self.cluster.join(self.newcomer(f"node{number}")) for number in (2, 3, 4)]
         self.assertEqual([JoinOutcome("voter")] * 3, [self.finished(outcome).value for outcome in outcomes])
         self.assertEqual(5, len(self.voters()))
@@ -199,7 +199,7 @@ class JoiningTests(SynchronousTestCase):
         self.assertEqual("elsewhere:12000", self.node1.service.status().configuration.voters["node2"])
 
     def test_what_cannot_be_an_id_or_an_address(self) -> None:
-        """Refused in words, before anybody is dialled."""
+        """They are refused with a reason, before dialling."""
         wrong_ids = [(node_id, "a:1") for node_id in ("", "x" * 257, "a\nb")]
         wrong_addresses = [("a", address) for address in ("", "nohost", ":1", "a b:1", "a:" + "1" * 600)]
         for node_id, address in wrong_ids + wrong_addresses:
@@ -208,7 +208,7 @@ class JoiningTests(SynchronousTestCase):
             self.assertFalse(outcome.error.temporary)
 
     def test_the_leader_goes_while_a_node_joins(self) -> None:
-        """The joiner is told to ask again, in place of waiting for an answer that nobody will give."""
+        """The joining node gets an error and can retry, instead of waiting for ever."""
         newcomer = self.newcomer()
         outcome = self.cluster.join(newcomer)
         self.cluster.network.isolate("node0", self.cluster.members)
@@ -218,7 +218,7 @@ class JoiningTests(SynchronousTestCase):
 
     @pytest.mark.scenario("M20")
     def test_before_there_is_a_cluster(self) -> None:
-        """A node that was never taken in cannot take others in, and stays usable."""
+        """A node that has not joined cannot add members, and stays usable."""
         lonely = self.newcomer("node8")
         outcome = self.cluster.wait_for(lonely.service.join("node9", "node9:12000"))
         self.assertIsInstance(outcome.error, NotLeader)
@@ -280,7 +280,7 @@ def test_a_lost_quorum_returns_with_a_new_address() -> None:
 
 
 def test_all_members_return_with_new_addresses() -> None:
-    """No address in the configuration is right. One node is told those of the others, and finds them."""
+    """No address in the configuration is right. One node is given those of the others, and finds them."""
     cluster = Cluster().bootstrap(3)
     cluster.write("a", "1")
     for member in cluster.members.values():
@@ -340,7 +340,7 @@ def test_a_member_finds_the_leader_whose_removal_was_rolled_back() -> None:
 
 
 def test_a_replica_with_a_new_disk_is_fed_again() -> None:
-    """It was told that it had joined, and received nothing while the same leader led."""
+    """Its join was confirmed, but it received nothing while the same leader led."""
     cluster = Cluster().bootstrap(3)
     replica = cluster.member("replica")
     replica.start()

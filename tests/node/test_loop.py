@@ -1,4 +1,4 @@
-"""The one loop, around a node that says what it is told to say."""
+"""The event loop, around a scripted Raft node."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ MESSAGE = Envelope("node0", "node1", TimeoutNow(1))
 
 
 class ScriptedNode:
-    """Gives the Readys it was told to, and writes down what happens to it and around it."""
+    """Returns scripted Readys, and records all calls."""
 
     def __init__(self, story: list[Any]) -> None:
         self.story = story
@@ -138,7 +138,7 @@ class LoopTests(SynchronousTestCase):
 
     @pytest.mark.scenario("D1")
     def test_nothing_is_done_after_a_save_that_failed_at_once(self) -> None:
-        """What was sent before it vouched for nothing; but nobody is answered by a node that must stop."""
+        """Earlier messages did not depend on the save. A node that must stop sends no responses."""
         part: Any = self.log_writer
         part.start = lambda save: self.loop.stop()
         self.node.readys = [Ready(Save(1, HardState(1)), (MESSAGE,), None, (NOOP,))]

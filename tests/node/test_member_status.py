@@ -36,7 +36,7 @@ def test_the_lag_of_a_dead_member_is_unknown_after_a_change_of_the_leader() -> N
 
 @pytest.mark.scenario("D20")
 def test_a_member_that_has_lost_its_log_is_an_alarm() -> None:
-    """It responds, so nobody would miss it, but it does not count for the quorum. The alarm ends when it was replaced."""
+    """It responds, so it looks healthy, but it does not count for the quorum. The alarm ends when it was replaced."""
     cluster = Cluster().bootstrap(3)
     member = cluster.followers()[0]
     member.crash()

@@ -39,7 +39,7 @@ def reason(outcome: Outcome) -> str:
 
 @pytest.mark.scenario("M22")
 def test_a_replaced_member_keeps_its_name() -> None:
-    """Everybody sees the same name. For Raft it is another member, so the old disk that returns is not taken for the new one."""
+    """The name stays the same. For Raft it is another member, so the old disk that returns is not taken for the new one."""
     cluster = Cluster().bootstrap(3)
     cluster.write("a", "1")
     old = cluster.members.pop("node2")
@@ -61,7 +61,7 @@ def test_a_replaced_member_keeps_its_name() -> None:
 
 @pytest.mark.scenario("M22")
 def test_the_votes_of_a_lost_disk_do_not_count_again() -> None:
-    """Of three voters, one was replaced and one is cut off. The old disk of the first helps nobody to win an election."""
+    """Of three voters, one was replaced and one is cut off. The old disk of the first cannot help to win an election."""
     cluster = Cluster().bootstrap(3)
     old = cluster.members.pop("node2")
     old.crash()
@@ -77,7 +77,7 @@ def test_the_votes_of_a_lost_disk_do_not_count_again() -> None:
 
 
 def test_a_member_that_responds_is_not_replaced() -> None:
-    """Neither the leader nor a follower. And a new node with its name is told to take another one."""
+    """Neither the leader nor a follower. And a new node with its name must take another one."""
     cluster = Cluster().bootstrap(3)
     for name in ("node0", "node1"):
         assert "responds and has its data" in reason(change(cluster, Change.REPLACE, name))
@@ -101,7 +101,7 @@ def test_replacing_needs_a_quorum() -> None:
 
 
 def test_two_machines_with_one_name() -> None:
-    """Both want to replace the same member at the same time. One does; the other one is told so."""
+    """Both want to replace the same member at the same time. One does; the other one is refused."""
     cluster = Cluster().bootstrap(3)
     cluster.members.pop("node2").crash()
     outcomes = [Outcome(cluster.the_leader().service.change_member(Change.REPLACE, "node2")) for _ in range(2)]

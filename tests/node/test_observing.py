@@ -9,7 +9,7 @@ from hraft.node.interface import SnapshotPolicy
 
 
 class Looking:
-    """Looks at the store whenever it is told to."""
+    """Reads the store at each notification."""
 
     def __init__(self, member: Member) -> None:
         self.member = member
@@ -30,7 +30,7 @@ class Looking:
 
 
 class ObservingTests(SynchronousTestCase):
-    """Whoever looks when told has seen everything."""
+    """An observer that reads at each notification misses nothing."""
 
     def test_told_of_what_was_applied(self) -> None:
         """On every node, and when it can be read."""

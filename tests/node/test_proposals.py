@@ -13,7 +13,7 @@ from hraft.raft.types import EntryId
 
 
 class ProposalsTests(SynchronousTestCase):
-    """Each is answered or failed exactly once, and told what it may do next."""
+    """Each proposal succeeds or fails exactly once, and an error states whether a retry is safe."""
 
     def setUp(self) -> None:
         self.proposals = Proposals(timeout_seconds=10.0)
@@ -38,7 +38,7 @@ class ProposalsTests(SynchronousTestCase):
 
     @pytest.mark.scenario("C5")
     def test_leadership_lost_fails_only_what_is_not_committed(self) -> None:
-        """What is committed will be applied here and now, so it gets its true answer; of the rest nobody can know."""
+        """Committed entries are still applied and return their results. The outcome of the others is unknown."""
         committed, open_one, open_two = self.wait(1, 5), self.wait(1, 6), self.wait(1, 7)
         self.proposals.fail_after(5, "stopped leading")
         self.assertFalse(committed.is_over)
@@ -66,7 +66,7 @@ class ProposalsTests(SynchronousTestCase):
 
     @pytest.mark.scenario("C7")
     def test_hanging_up_detaches_and_leaks_nothing(self) -> None:
-        """The entry takes its course; nobody is called back twice, and the place in the line is free again."""
+        """The entry is still processed. No callback fires twice, and the place in the queue is released."""
         gone = self.wait(1, 5)
         gone.deferred.cancel()
         self.assertIsInstance(gone.error, CancelledError)

@@ -1,4 +1,4 @@
-"""Members that are gone: who was removed is told, serves nobody, and knows it for ever; who is silent is reaped."""
+"""A removed member is notified and permanently refuses requests. Unresponsive members are reaped."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class RemovalTests(SynchronousTestCase):
 
     @pytest.mark.scenario("M11", "M12")
     def test_it_seeks_no_election_any_more(self) -> None:
-        """A removed node that was not told would ask for votes for ever."""
+        """A removed node that was not notified would ask for votes for ever."""
         self.remove("node2")
         self.cluster.run_until(lambda: self.node2.service.removal is not None, "it is told", 5.0)
         asked: list[str] = []
@@ -61,7 +61,7 @@ class RemovalTests(SynchronousTestCase):
 
     @pytest.mark.scenario("M12")
     def test_it_was_down_meanwhile(self) -> None:
-        """Whoever comes back after its removal is told when it asks."""
+        """It is notified when it contacts a member."""
         self.node2.crash()
         self.remove("node2")
         self.node2.start()
@@ -69,7 +69,7 @@ class RemovalTests(SynchronousTestCase):
 
     @pytest.mark.scenario("M12")
     def test_it_was_removed_in_an_earlier_life(self) -> None:
-        """What it was told it knows also where nobody is there to tell."""
+        """The removal is stored, so no other node has to repeat it."""
         self.node2.crash()
         self.node2.start(removed_index=17)
         self.assertEqual(17, self.node2.service.removal.index)  # type: ignore[union-attr]
@@ -79,7 +79,7 @@ class RemovalTests(SynchronousTestCase):
 
     @pytest.mark.scenario("M10", "M12")
     def test_the_leader_that_was_removed_knows_it_by_itself(self) -> None:
-        """And whoever keeps its directory is called once."""
+        """And the owner of its directory is called once."""
         told: list[int] = []
         self.node0.service._when_removed = told.append
         index = self.remove("node0")
@@ -89,7 +89,7 @@ class RemovalTests(SynchronousTestCase):
 
     @pytest.mark.scenario("M3", "M12")
     def test_not_by_what_may_be_rolled_back(self) -> None:
-        """A removal that only a leader without a majority has in its log removes nobody."""
+        """A removal that only a leader without a majority has in its log has no effect."""
         self.cluster.network.isolate("node0", self.cluster.members)
         self.node0.service._runtime.node.remove("node2")  # type: ignore[union-attr]
         self.cluster.network.heal()
@@ -106,7 +106,7 @@ class ReapingTests(SynchronousTestCase):
         return sorted(cluster.the_leader().service.status().configuration.voters)
 
     def test_a_silent_member_is_removed(self) -> None:
-        """After its time and not before; and not at all where nobody said so."""
+        """Only after the timeout, and only if the option is set."""
         cluster = self.reaping(3)
         cluster.members["node2"].crash()
         cluster.run(19.0)
@@ -127,7 +127,7 @@ class ReapingTests(SynchronousTestCase):
         self.assertEqual(["node0", "node1", "node2"], self.voters(cluster))
 
     def test_a_new_leader_counts_anew(self) -> None:
-        """It cannot know how long somebody was silent before."""
+        """It has no record of how long a member was unresponsive before."""
         cluster = self.reaping(4)
         cluster.members["node3"].crash()
         cluster.run(15.0)
@@ -139,7 +139,7 @@ class ReapingTests(SynchronousTestCase):
         self.assertEqual(3, len(self.voters(cluster)))
 
     def test_a_leader_that_stood_still_takes_nobody_for_dead(self) -> None:
-        """An hour in which it was stopped is an hour in which it heard nobody, and proves nothing."""
+        """It could not receive messages while it was paused, so that time does not count."""
         cluster = self.reaping(3)
         cluster.members["node2"].crash()
         cluster.run(2.0)

@@ -144,7 +144,7 @@ class TakingTests(Snapshots):
 
 
 class SendingTests(Snapshots):
-    """Whoever was left behind is brought up by chunks."""
+    """A lagging follower receives a snapshot in chunks."""
 
     def test_the_file_of_a_sent_snapshot_is_closed(self) -> None:
         """Also if the follower dies during the transfer. An open file needs its disk space until the process ends."""
@@ -218,7 +218,7 @@ class SendingTests(Snapshots):
 
     @pytest.mark.scenario("S5")
     def test_sent_means_installed(self) -> None:
-        """A file that has arrived is not yet a node that has caught up: the operator is told when it is."""
+        """The transfer is reported when the follower has caught up, not when the file has arrived."""
         self.leave_behind()
         said = self.listen("sent a snapshot")
         self.late.start()
@@ -249,7 +249,7 @@ class SendingTests(Snapshots):
 
     @pytest.mark.scenario("S9")
     def test_either_side_dies_at_any_chunk(self) -> None:
-        """Whatever was half done is forgotten, and a later attempt succeeds."""
+        """The partial transfer is discarded, and a later attempt succeeds."""
         self.leave_behind()
         for number in range(1, 12):
             victim = self.leader if number % 4 == 0 else self.late
@@ -402,7 +402,7 @@ class SendingTests(Snapshots):
         self.assertEqual([], self.late.halted)
 
     def test_no_room_for_a_received_snapshot(self) -> None:
-        """The leader is told, and tries again until there is room."""
+        """The leader is notified, and tries again until there is room."""
         self.leave_behind()
         self.late.start()
         receive = self.late.storage.receive_snapshot
@@ -450,7 +450,7 @@ class LeadershipTests(Snapshots):
 
     @pytest.mark.scenario("T7")
     def test_the_other_is_elected(self) -> None:
-        """Whoever of them times out first."""
+        """It does not matter which node times out first."""
         for member in (self.late, self.other):
             running = member.service._runtime
             assert running is not None
@@ -467,7 +467,7 @@ class LeadershipTests(Snapshots):
 
     @pytest.mark.scenario("T7")
     def test_as_a_leader_it_refuses_writes(self) -> None:
-        """With every other voter gone for a while there is nobody else. What cannot be applied is not taken in."""
+        """It leads because all other voters were down. It refuses writes that it cannot apply."""
         late = self.late.service._runtime
         assert late is not None
         with self.assertRaisesRegex(ProposalDropped, "still loading a snapshot"):

@@ -118,7 +118,7 @@ class ReceivingTests(SynchronousTestCase):
 
     @pytest.mark.scenario("S8")
     def test_a_new_leader_begins_again(self) -> None:
-        """What the old one sent is let go, even of the very same snapshot: the files need not be the same."""
+        """What the old one sent is discarded, even of the very same snapshot: the files need not be the same."""
         self.take(chunk(0, b"0123"))
         self.node.current_term, self.node.leader_id = 4, "node2"
         self.assertEqual([0, 4], self.take(chunk(4, b"4567", term=4), chunk(0, b"0123", term=4), sender="node2"))

@@ -136,7 +136,7 @@ class StartingTests(SynchronousTestCase):
 
     @pytest.mark.scenario("X1")
     def test_the_wall_clock_is_refused(self) -> None:
-        """Whoever sets it would start elections everywhere."""
+        """Setting it would start elections everywhere."""
 
         class Wall(Clock):
             seconds = staticmethod(time.time)  # type: ignore[assignment]

@@ -33,7 +33,7 @@ def levels(cluster: Cluster) -> set[int]:
 
 
 def test_a_new_cluster_begins_with_the_highest_level() -> None:
-    """There is nobody to wait for."""
+    """There is no other member to wait for."""
     cluster = Cluster().bootstrap(1)
     assert {FEATURE_LEVEL} == levels(cluster)
 

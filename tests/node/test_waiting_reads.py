@@ -60,7 +60,7 @@ class WaitingReadsTests(SynchronousTestCase):
         self.assertEqual((1, 1, 0), (unconfirmed.count, unapplied.count, len(self.reads)))
 
     def test_bounded(self) -> None:
-        """Memory must not grow with readers that nobody can confirm."""
+        """Memory must not grow with reads that cannot be confirmed."""
         for read_id in range(1, 4):
             self.wait(read_id)
         self.assertRaises(ReadFailed, self.reads.next_id)

@@ -55,6 +55,6 @@ class AnotherMachineTests(WireTestCase):
         self.assertEqual([], self.node.asked)
 
     def test_the_cluster_is_there(self) -> None:
-        """Other nodes ask to be taken in here, and operators look here."""
+        """Joining nodes and operators need these routes."""
         for path in ("/status", "/v1/status", "/v1/cluster", "/v1/snapshot", "/"):
             self.assertEqual(200, self.ask("GET", path).status, path)

@@ -158,7 +158,7 @@ class BackupTests(WatchTestCase):
         self.assertTrue(client.is_closed)
 
     def test_what_else_is_asked(self) -> None:
-        """HEAD is a GET without a body; another method, or a parameter, is refused, lest somebody expects it to do something."""
+        """HEAD is a GET without a body; another method, or a parameter, is refused, because it would have no effect."""
         head = self.ask(PATH, method="HEAD").received()
         self.assertIn(b"X-Hraft-Index: 6\r\n", head)
         self.assertEqual(0, self.node.parts_count)

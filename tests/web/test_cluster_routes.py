@@ -58,7 +58,7 @@ class JoinRouteTests(ApiTestCase):
                 self.assertEqual(["1"] if is_temporary else None, response.headers.getRawHeaders("Retry-After"))
 
     def test_a_leader_known_by_now(self) -> None:
-        """The node asked passes a join on; where even that fails, the joiner is told whom to ask."""
+        """The node forwards a join. If that fails, the response names the leader."""
         self.node.leads, self.node.known_leader = False, ToldLeader()
         answer = self.request("POST", "/join", data=b'{"addr":"host3:12003"}')
         self.node.asked[0].answer.errback(NotLeader("node1"))
@@ -95,7 +95,7 @@ class StatusRouteTests(ApiTestCase):
         self.assertEqual(["follower", "host1:11001"], [status["role"], status["leader_http_address"]])
 
     def test_no_leader(self) -> None:
-        """Go's zero value, which hraftd's clients meet too; everybody follows."""
+        """Go's zero value, which hraftd's clients meet too; all members are followers."""
         self.node.leads = False
         status = self.status()
         self.assertEqual({"id": "", "address": ""}, status["leader"])

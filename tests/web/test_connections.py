@@ -150,7 +150,7 @@ class TlsTests(SynchronousTestCase):
 
 
 class _Recording:
-    """A client that keeps what it is told."""
+    """A client that records what it receives."""
 
     noisy = False
 

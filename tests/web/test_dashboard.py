@@ -76,7 +76,7 @@ class FileTests(WireTestCase):
 
 
 class ToldPage:
-    """A page that reads nothing while it is told not to."""
+    """A page whose reading can be paused."""
 
     def __init__(self, feed: Feed) -> None:
         self.feed = feed
@@ -121,7 +121,7 @@ class Counting:
 
 
 class FeedTests(SynchronousTestCase):
-    """Who is told what, and when."""
+    """Which messages each page receives, and when."""
 
     def setUp(self) -> None:
         self.clock = Clock()
@@ -166,7 +166,7 @@ class FeedTests(SynchronousTestCase):
         self.assertEqual([("figures", 3)], page.told())
 
     def test_a_page_that_does_not_read(self) -> None:
-        """It misses figures, and is told all that has happened when it reads again; others do not wait for it."""
+        """It misses figures, and receives all events when it reads again; others do not wait for it."""
         slow, quick = ToldPage(self.feed), ToldPage(self.feed)
         slow.told()
         slow.stand_still()
@@ -181,7 +181,7 @@ class FeedTests(SynchronousTestCase):
         self.assertEqual((["a", "b"], 5), ([each["words"] for each in happened], figures))
 
     def test_one_that_never_reads_is_cut_off(self) -> None:
-        """Its place is somebody else's, and it is told why."""
+        """Its place is released, and it receives the reason."""
         page = ToldPage(self.feed)
         page.stand_still()
         self.clock.pump([1.0] * int(limits.WATCH_UNREAD_SECONDS))
@@ -198,7 +198,7 @@ class FeedTests(SynchronousTestCase):
         self.feed.check()
 
     def test_a_node_that_stops(self) -> None:
-        """Says so to those who listen, and takes nobody any more."""
+        """Open streams receive the reason, and new ones are refused."""
         page = ToldPage(self.feed)
         self.feed.stop()
         self.assertEqual("stopping", messages(page.ended_with)[0][1]["code"])
@@ -216,7 +216,7 @@ class PulseTests(SynchronousTestCase):
         self.figures = Pulse(node, self.clock, self.writes, self.join_answers)
 
     def test_writes_are_those_since_the_last_figures(self) -> None:
-        """And not those since somebody looked yesterday."""
+        """Writes since an earlier viewer left do not count."""
         self.node.change(put("a"), put("b"))
         self.assertIsNone(self.figures.document().writes_per_second)
         self.node.change(put("a"), put("b"), put("c"))

@@ -41,7 +41,7 @@ class RefusalTests(SynchronousTestCase):
     """401, 403 and 429."""
 
     def test_who_is_asked_for(self) -> None:
-        """A program reads JSON, and a browser the challenge; what was wrong with which secret is not told."""
+        """A program reads JSON, and a browser the challenge; what was wrong with which secret is not revealed."""
         for who in ("nobody", "wrong"):
             reply = GuardedSite().ask("PUT", "/v1/kv/web/a", b"x", who)
             self.assertEqual((401, "unauthorized", "not done"), (reply.status, reply.json()["code"], reply.json()["outcome"]))
@@ -122,7 +122,7 @@ class RefusalTests(SynchronousTestCase):
         connection.connectionLost(Failure(ConnectionDone()))
 
     def test_a_route_without_a_permission(self) -> None:
-        """Nobody's, the admin's neither, until somebody has thought of it."""
+        """It is forbidden for all users, including admins."""
         site = GuardedSite()
         api = Api(site.node, [New()], site.served.site.scheduler, Guard(Hosts(), site.logins))  # type: ignore[arg-type]
         site.served.site.serve(api)
@@ -133,7 +133,7 @@ class WaitingTests(SynchronousTestCase):
     """A password takes its time."""
 
     def test_other_requests_do_not_wait(self) -> None:
-        """For somebody else's hash; and the one who does is answered in the end, with what it asked before."""
+        """A password hash delays only the request that needs it, which is answered afterwards."""
         slow = HeldThread()
         site = GuardedSite(run_in_thread=slow)
         waiting = [site.begin("GET", "/key/web/a", None, "admin"), site.begin("GET", "/v1/watch?since=0", None, "admin")]
@@ -209,7 +209,7 @@ class OwnerTests(SynchronousTestCase):
         self.assertEqual([403, 200], statuses)
 
     def test_one_users_answers_are_not_anothers(self) -> None:
-        """The same command with somebody's client and serial would be answered with what that client was told."""
+        """Otherwise the same command with the client id and serial of another user would return that user's result."""
         site = GuardedSite()
         first = site.ask("PUT", "/v1/kv/web/a?prev", b"x", "web", Idempotency_Key="21/1")
         self.assertIn(b"SECRET", first.body)

@@ -1,4 +1,4 @@
-"""/livez and /readyz: what orchestrators and load balancers are told, also before a node has a cluster; and alarms over HTTP."""
+"""/livez and /readyz for orchestrators and load balancers, also before a node has a cluster; and alarms over HTTP."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class HealthTests(WireTestCase):
         self.assertEqual((200, b"[+] leader ok: node1\n[+] disk ok\nreadyz check passed\n"), (reply.status, reply.body))
 
     def test_a_failure_says_its_reason(self) -> None:
-        """Also unasked, for whoever reads the log of a probe; and a reason is one line whatever is in it."""
+        """Also without `verbose`, for the log of a probe. A reason is always one line."""
         self.node.checks = ILL
         reply = self.ask("GET", "/readyz")
         words = b"[+] leader ok: node1\n[-] quorum failed: 1 of 3 voters were heard\nreadyz check failed\n"
@@ -46,7 +46,7 @@ class HealthTests(WireTestCase):
         self.assertEqual(503, self.ask("GET", "/livez").status)
 
     def test_one_check_alone(self) -> None:
-        """For a probe, or an alert, that is about one thing: whatever else fails."""
+        """For a probe, or an alert, that is about one thing. Other failures do not count."""
         self.node.checks = ILL
         self.assertEqual((200, b"ok\n"), (lambda reply: (reply.status, reply.body))(self.ask("GET", "/readyz/leader")))
         reply = self.ask("GET", "/readyz/leader?verbose")
@@ -60,7 +60,7 @@ class HealthTests(WireTestCase):
         self.assertEqual(400, self.ask("GET", "/readyz/leader?exclude=leader").status)
 
     def test_checks_that_are_not_to_count(self) -> None:
-        """One by one or between commas, as Kubernetes and etcd have it; what fails and counts is said all the same."""
+        """One by one or between commas, as Kubernetes and etcd have it; what fails and counts is still reported."""
         self.node.checks = (*ILL, Check("disk", False, "it has 3 MiB left"))
         for query in ("exclude=quorum&exclude=disk", "exclude=quorum,disk", "exclude=disk%2Cquorum"):
             self.assertEqual((200, b"ok\n"), (lambda reply: (reply.status, reply.body))(self.ask("GET", f"/readyz?{query}")))
@@ -69,7 +69,7 @@ class HealthTests(WireTestCase):
         self.assertEqual((503, words), (reply.status, reply.body))
 
     def test_a_check_that_there_is_not_is_no_reason_to_fail(self) -> None:
-        """One probe asks nodes of several releases; a misspelt name excludes nothing, and whoever looks is told."""
+        """One probe asks nodes of several releases; a misspelt name excludes nothing, and is reported."""
         self.node.checks = WELL
         self.assertEqual(200, self.ask("GET", "/readyz?exclude=lead").status)
         reply = self.ask("GET", "/readyz?exclude=lead&verbose")
@@ -77,13 +77,13 @@ class HealthTests(WireTestCase):
         self.assertEqual((200, words), (reply.status, reply.body))
 
     def test_a_removed_node_tells_it(self) -> None:
-        """It lives, or whoever probes one check of /livez would start it again and again."""
+        """Otherwise a probe of one check of /livez would restart it again and again."""
         self.node.checks = WELL
         self.node.removal = NodeRemoved(7)
         self.assertEqual(200, self.ask("GET", "/livez/disk").status)
 
     def test_head_and_others(self) -> None:
-        """A probe may ask for the status alone; nobody can write here; and a parameter that means nothing is refused."""
+        """A probe may ask for the status alone; writes are refused; and a parameter that means nothing is refused."""
         self.node.checks = ILL
         self.assertEqual((503, b""), (lambda reply: (reply.status, reply.body))(self.ask("HEAD", "/readyz")))
         self.assertEqual(405, self.ask("POST", "/livez", b"").status)
@@ -103,7 +103,7 @@ class WaitingTests(SynchronousTestCase):
         return client.received()
 
     def test_a_node_without_a_cluster(self) -> None:
-        """It lives, or it would be killed while it waits for the others; and nobody should be sent to it."""
+        """It lives, or it would be killed while it waits for the others; and no client should be sent to it."""
         self.assertRegex(self.ask("/livez"), rb"^HTTP/1.1 200 OK\r\n(.+\r\n)+\r\nok\n$")
         reason = rb"\[-\] member failed: this node has not joined its cluster yet; it keeps trying\nreadyz check failed\n$"
         self.assertRegex(self.ask("/readyz?verbose"), rb"^HTTP/1.1 503 Service Unavailable\r\n(.+\r\n)+\r\n" + reason)

@@ -45,7 +45,7 @@ class HostTests(SynchronousTestCase):
 
     @pytest.mark.scenario("O9")
     def test_o9_names_that_were_rebound(self) -> None:
-        """A page's own name, made to mean this machine, is no name of this node: nothing is written, or told."""
+        """A page's own name, made to mean this machine, is no name of this node: nothing is written or revealed."""
         for bad in (
             "evil.example",
             "evil.example:11000",
@@ -60,7 +60,7 @@ class HostTests(SynchronousTestCase):
         self.assertIn(b"--allowed-hosts", body)
 
     def test_what_is_no_host(self) -> None:
-        """Two of them, or what no name can be: a page cannot send it, and neither does anybody else."""
+        """Two of them, or what no name can be: a page cannot send it, and neither does any other client."""
         for bad in ("a.b:c", "a..evil.example@localhost", "localhost\r\nHost: evil.example"):
             self.assertIn(asked(Hosts(), "POST", host=bad)[0], (400, 403), bad)
 
@@ -74,19 +74,19 @@ class HostTests(SynchronousTestCase):
         self.assertEqual(200, asked(Hosts(allowed=("*",)), "GET", host="anything.example")[0])
 
     def test_with_users_any_name_will_do(self) -> None:
-        """A browser gives no page's secret to another; but whoever says names means them."""
+        """A browser gives no page's secret to another; but configured names are still enforced."""
         self.assertEqual(200, GuardedSite().ask("GET", "/key/a", None, "writer", Host="hraft.example").status)
         named = GuardedSite(hosts=Hosts(allowed=("a.example",), has_users=True))
         self.assertEqual(403, named.ask("GET", "/key/a", None, "writer", Host="hraft.example").status)
 
     def test_checks_are_open(self) -> None:
-        """An orchestrator asks by whatever name it has."""
+        """An orchestrator may use any host name."""
         client = Served(guard=Guard(Hosts())).connect()
         client.send(get("/livez").replace(b"localhost", b"node.of.orchestrator"))
         self.assertNotIn(b"403", client.received().split(b"\r\n")[0])
 
     def test_remembers_only_so_many(self) -> None:
-        """Whoever asks by thousands of addresses fills no memory."""
+        """Requests with thousands of host names do not fill the memory."""
         hosts = Hosts()
         for number in range(2000):
             hosts.check(Request(b"GET", b"/key/a", b"", b"", host=f"10.0.{number // 256}.{number % 256}".encode()))
@@ -98,7 +98,7 @@ class OriginTests(SynchronousTestCase):
 
     @pytest.mark.scenario("O9")
     def test_o9_a_page_of_elsewhere_cannot_write(self) -> None:
-        """A form, or fetch with text/plain, needs nobody's leave to post; only Origin, or Sec-Fetch-Site, tells of it."""
+        """A form, or fetch with text/plain, posts without a preflight. Only Origin or Sec-Fetch-Site reveals it."""
         hosts = Hosts()
         for headers in (
             ("Origin: http://evil.example", "Content-Type: text/plain"),

@@ -73,7 +73,7 @@ class Http2TestCase(SiteTestCase):
         return self.receivers[-1]
 
     def talk(self) -> list[Event]:
-        """Exchange data until nobody has more to say, and return what has happened since the last time."""
+        """Exchange data until both ends are idle, and return what has happened since the last time."""
         while True:
             data = self.h2.data_to_send()
             if data and not self.client.is_closed:
@@ -122,7 +122,7 @@ class ConnectionTests(Http2TestCase):
         self.assertEqual(["received", "closed"], self.receivers[0].seen)
 
     def test_byte_by_byte(self) -> None:
-        """The first bytes decide which protocol it is, in whatever parts they come."""
+        """The first bytes decide which protocol it is, however they are split."""
         self.ask(b"abc")
         for byte in self.h2.data_to_send():
             self.client.send(bytes((byte,)))
@@ -177,7 +177,7 @@ class ConnectionTests(Http2TestCase):
         self.assertEqual(100_000 - 65_535, len(self.body(number, self.talk())))
 
     def test_a_cancelled_request(self) -> None:
-        """Its receiver is told, and the other streams go on."""
+        """Its receiver is notified, and the other streams go on."""
         number = self.ask(path=b"/wait")
         self.talk()
         self.h2.reset_stream(number, ErrorCodes.CANCEL)
@@ -188,7 +188,7 @@ class ConnectionTests(Http2TestCase):
         self.assertEqual([], self.talk())
 
     def test_hanging_up(self) -> None:
-        """All receivers are told, and nothing is left."""
+        """All receivers are notified, and nothing is left."""
         for _ in range(3):
             self.ask(path=b"/wait")
         self.talk()
@@ -197,7 +197,7 @@ class ConnectionTests(Http2TestCase):
         self.assertEqual(([], 0), (self.clock.getDelayedCalls(), self.served.site.connections_count))
 
     def test_the_node_stops(self) -> None:
-        """Clients are told at once, so that they ask elsewhere; requests that have begun are answered."""
+        """Clients are notified at once, so that they ask elsewhere; requests that have begun are answered."""
         self.talk()
         self.ask(path=b"/wait")
         self.talk()
@@ -232,7 +232,7 @@ class LimitTests(Http2TestCase):
     """Strangers can reach the port. What they send costs little, or ends their connection."""
 
     def test_streams(self) -> None:
-        """A client is told how many it may open; more end the connection."""
+        """The server announces the limit."""
         self.talk()
         self.assertEqual(http2.STREAMS_COUNT, self.h2.remote_settings.max_concurrent_streams)
         self.h2.remote_settings = H2Connection().remote_settings

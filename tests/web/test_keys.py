@@ -36,7 +36,7 @@ class WriteTests(ApiTestCase):
         self.assertIsNone(response.headers.getRawHeaders("Content-Type"))
 
     def test_all_keys_of_a_body_are_one_entry(self) -> None:
-        """Nobody may see half of a write."""
+        """No client may see half of a write."""
         self.request("POST", "/key", data=b'{"a":"1","b":null,"a/b":"<"}')
         self.assertEqual([SetMany(((b"a", b"1"), (b"b", b""), (b"a/b", b"<")))], [asked.command for asked in self.node.asked])
 
@@ -47,7 +47,7 @@ class WriteTests(ApiTestCase):
         self.assertEqual([], self.node.asked)
 
     def test_a_delete(self) -> None:
-        """The key is whatever follows /key/, decoded once."""
+        """The key is the path after /key/, decoded once."""
         for path in ("/key/a", "/key/a%2Fb", "/key/a/b", "/key/a//b", "/key/%252F", "/key/a+b", "/key/%E2%82%AC", "/key/..x"):
             self.request("DELETE", path)
         keys = [b"a", b"a/b", b"a/b", b"a//b", b"%2F", b"a+b", "€".encode(), b"..x"]
@@ -192,7 +192,7 @@ class ReadTests(ApiTestCase):
             self.assertEqual(["text/plain; charset=utf-8"], response.headers.getRawHeaders("Content-Type"))
 
     def test_keys_in_paths(self) -> None:
-        """Any key that can be set can be read again, whatever a URL router would make of it."""
+        """Any key that can be set can be read again, even if a URL router would change it."""
         paths = {
             "a/b": "/key/a/b",
             "a//b": "/key/a//b",

@@ -47,7 +47,7 @@ def connected(served: Served, data: bytes, is_reading: bool = True) -> Client:
 
 
 def test_partial_bodies(served: Served) -> None:
-    """Small requests go on, and so does everybody when one has gone."""
+    """Small requests continue, and large ones resume when a client has disconnected."""
     slow = [connected(served, post(LARGE)[:-1]) for _ in range(4)]
     assert status_and_code(connected(served, post(LARGE)[:-1])) == (503, "memory_full")
     assert status_and_code(connected(served, post(b'{"a":"b"}'))) == (200, "")
@@ -89,7 +89,7 @@ def test_a_client_that_reads_fast_does_not_stop_the_others() -> None:
 
 
 def test_an_unread_answer_to_a_write(served: Served) -> None:
-    """The write was done, so the client must not be told that it may be repeated."""
+    """The write was done, so the response must not invite a retry."""
     for _ in range(4):
         connected(served, get("/v1/kv/large"), is_reading=False)
     put = post(b"new", path="/v1/kv/large?prev").replace(b"POST", b"PUT")
@@ -159,7 +159,7 @@ def begin(site: GuardedSite, method: str, target: str, who: str, body: bytes = b
 def test_refused_before_the_body_arrives(
     guarded: GuardedSite, method: str, target: str, who: str, expected: tuple[int, str]
 ) -> None:
-    """A stranger used to be told after up to 1 MiB, which the node had kept."""
+    """The node must not buffer up to 1 MiB for an unauthenticated client."""
     client = begin(guarded, method, target, who)
     assert status_and_code(client) == expected
     guarded.served.clock.advance(REFUSED_LINGER_SECONDS)

@@ -105,7 +105,7 @@ class MetricsTests(WireTestCase):
         self.assertNotIn("hraft_disk_free_bytes", values, "nobody knows it, which is not the same as none")
 
     def test_figures_of_a_node(self) -> None:
-        """Counted elsewhere and told here: the disk, peers that are members, proposals, alarms."""
+        """Counted elsewhere and exported here: the disk, peers that are members, proposals, alarms."""
         self.node.alarms.activate(Alarm(DISK_FULL, ("node0",), "full"))
         self.node.followers = {"node1": FollowerStatus(7, 8, "replicate", 5)}
         saves = Histogram()

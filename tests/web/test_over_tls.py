@@ -1,4 +1,4 @@
-"""Tests of the web once more with every client under TLS: nobody can tell the answers apart.
+"""Tests of the web once more with every client under TLS: the responses are the same.
 
 And what only TLS can do wrong.
 """
@@ -73,7 +73,7 @@ class TlsAloneTests(TestCase):
         self.assertEqual(([], True, [None]), (list(drained), self.client.is_closed, drained))
 
     def test_a_refusal_before_the_hands_are_shaken(self) -> None:
-        """One client too many is told so under TLS, too: what is written before the handshake must not stop it."""
+        """One client too many is refused under TLS, too: what is written before the handshake must not stop it."""
         served = Served(connections_count=0)
         client = TlsClient(served.site)
         self.assertIn(b"too_many_connections", client.received())

@@ -1,4 +1,4 @@
-"""Who may do what: every route of the table, and every stream beside it, for everybody who may ask, by both ways in."""
+"""The permissions of every route and stream, for every kind of user."""
 
 from __future__ import annotations
 
@@ -139,7 +139,7 @@ EXAMPLES = (
     Example("DELETE", "/v1/leases/11", WRITE_WEB),
     Example("DELETE", "/v1/leases/12", WRITE_ALL),
     Example("DELETE", "/v1/leases/99", WRITERS),
-    # clients of exactly-once writes: one's own only, whoever one is
+    # clients of exactly-once writes: each user has access only to their own
     Example("POST", "/v1/sessions", WRITERS),
     Example("DELETE", "/v1/sessions/21", frozenset({"web"})),
     Example("DELETE", "/v1/sessions/22", frozenset({"writer"})),
@@ -194,7 +194,7 @@ class TableTests(SynchronousTestCase):
     """Permissions are data, and the data is right."""
 
     def test_every_route_says_who_may_ask(self) -> None:
-        """What nobody has thought of is open to nobody, and is found here before a user finds it."""
+        """A route without a permission is forbidden for all users. This test finds it first."""
         silent = [route.path for route in Served().api.routes if route.endpoint.permission is Permission.UNDECLARED]
         self.assertEqual([], silent)
 
@@ -229,7 +229,7 @@ class TableTests(SynchronousTestCase):
 
     @pytest.mark.scenario("O8")
     def test_o8_everybody_at_every_route(self) -> None:
-        """Who may is answered as if there were no users; who may not is told 401 or 403, changes nothing and learns nothing.
+        """A permitted user gets the normal response. Any other gets 401 or 403, changes nothing and learns nothing.
 
         HEAD is no way around GET.
         """
@@ -261,7 +261,7 @@ def _in_page(path: str) -> str:
 
 
 def _told(example: Example, site: GuardedSite) -> Iterator[tuple[str, tuple[int, bytes]]]:
-    """Each caller and its answer, which has the same status for HEAD. Whoever may not ask leaves everything as it is."""
+    """Each caller and its answer, which has the same status for HEAD. A forbidden request changes nothing."""
     site.reset()
     before = site.node.state_machine.state_hash()
     for who in sorted(EVERYBODY, key=lambda who: who in example.allowed):

@@ -1,4 +1,4 @@
-"""A connection that is closed releases its memory at once, at whatever point it ends."""
+"""A closed connection releases its memory at once, in every state."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def connect_and_hang_up(served: Served, data: bytes) -> None:
 def test_released_without_a_garbage_collection(served: Served, point: str) -> None:
     """1,500 connections that ended in the middle of a body used to occupy 1.4 GiB."""
     served.node.at_once = False
-    connect_and_hang_up(served, POINTS[point])  # Whatever is made once is there from now on.
+    connect_and_hang_up(served, POINTS[point])  # Objects that are created only once exist from now on.
     kept = kept_by_cycles(lambda: connect_and_hang_up(served, POINTS[point]))
     allowed: set[str] = set()
     if (twisted.version.major, twisted.version.minor) < (26, 10):

@@ -63,7 +63,7 @@ class RequestParserTests(TestCase):
         self.assertEqual((None, b"GE"), (self.parser.next(), self.parser.unread))
 
     def test_a_chunked_body_ends_where_the_next_request_begins(self) -> None:
-        """In whatever parts it comes, and whatever empty lines are in it."""
+        """However it is split, and even if it contains empty lines."""
         head = b"POST /key HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n"
         body = b"\r\n\r\n0\r\n\r\n"
         data = head + b"9\r\n" + body + b"\r\n0;x=y\r\nX: a\r\n\r\n"
@@ -103,7 +103,7 @@ class RequestParserTests(TestCase):
             self.read(data)
 
     def test_known_headers_are_not_parsed_again(self) -> None:
-        """They mean what they meant, whatever the line before them says: body, condition and host."""
+        """Body, condition and host have the same meaning after any request line."""
         data = post(b"{}", 'If-Match: "1"')
         first = self.read(data)
         self.blind()
@@ -139,7 +139,7 @@ class RequestParserTests(TestCase):
             self.assertRegex(request.header(b"idempotency-key") or b"", f"^{key} +7$".encode())
 
     def test_an_idempotency_key_that_is_sent_twice(self) -> None:
-        """Both are there each time, in whatever way each is spelled."""
+        """Both are there each time, in any spelling."""
         for one, other in (("Idempotency-Key", "Idempotency-Key"), ("Idempotency-Key", "IDEMPOTENCY-KEY")):
             for key in ("5/1", "5/2", "5/2"):
                 request = self.read(post(b"{}", f"{one}: {key}", f"{other}: 5/1"))
@@ -147,7 +147,7 @@ class RequestParserTests(TestCase):
                 self.assertEqual(f"{key}, 5/1".encode(), request.header(b"idempotency-key"))
 
     def test_what_is_known_changes_nothing(self) -> None:
-        """Whatever one connection has seen before, it reads a request like a new one."""
+        """A used connection parses a request like a new one."""
         dice = Random(7)
         lines = (
             'If-Match: "1"',

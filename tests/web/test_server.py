@@ -252,7 +252,7 @@ class Exchange:
             self.answers += self.client.received()
 
     def seen(self) -> tuple[object, ...]:
-        """Return all that can be told from outside, and what the node was asked."""
+        """Return all that can be observed from outside, and what the node was asked."""
         node = self.served.node
         return (
             [answer for answer in answered(self.answers) if answer != "100"],
@@ -357,7 +357,7 @@ _DAMAGE = st.lists(st.tuples(st.integers(0, 2000), st.integers(0, 2), _BYTES), m
 class FuzzTests(TestCase):
     @given(_PARTS, _DAMAGE, st.integers(1, 300))
     def test_damaged_requests(self, parts: list[bytes], damage: list[tuple[int, int, bytes]], step: int) -> None:
-        """Whatever is sent has the same answers and effect in one read and in many."""
+        """Any input has the same answers and effect in one read and in many."""
         data = bytearray(b"".join(parts))
         for position, count, bad in damage:
             start = position % (len(data) + 1)

@@ -33,7 +33,7 @@ def body_of(size_bytes: int) -> bytes:
 
 
 def chunk(data: bytes) -> bytes:
-    """One chunk of a body whose length is not told beforehand."""
+    """One chunk of a body whose length is not declared beforehand."""
     return b"%x\r\n%b\r\n" % (len(data), data)
 
 
@@ -95,7 +95,7 @@ class BodyLimitTests(SiteTestCase):
 
     @pytest.mark.scenario("O1")
     def test_a_chunked_body_is_refused_as_soon_as_it_is_too_large(self) -> None:
-        """Its length is not told, so it is counted, and what is over the limit is not kept."""
+        """Its length is not declared, so it is counted, and what is over the limit is not kept."""
         self.client.send(CHUNKED)
         for _ in range(LIMIT // 65536):
             self.client.send(chunk(b"x" * 65536))
@@ -121,7 +121,7 @@ class BodyLimitTests(SiteTestCase):
         self.assertEqual([], self.node.asked)
 
     def test_expect_100_continue(self) -> None:
-        """curl asks so before it sends a large body, and waits a second where nobody answers."""
+        """curl asks so before it sends a large body, and waits a second if there is no response."""
         body = body_of(LIMIT)
         head, _, _ = post(body, "Expect: 100-continue").partition(b"\r\n\r\n")
         self.client.send(head + b"\r\n\r\n")
@@ -246,7 +246,7 @@ class SlowClientTests(SiteTestCase):
         self.assertFalse(self.client.is_closed)
 
     def test_an_idle_connection_is_closed(self) -> None:
-        """After a request, and before the first; nobody waits for an answer, so none is sent."""
+        """After a request, and before the first; no client waits for an answer, so none is sent."""
         self.client.send(get("/status"))
         self.answer()
         silent = self.served.connect()
@@ -288,7 +288,7 @@ class SlowClientTests(SiteTestCase):
         self.client.hang_up()
 
     def test_more_headers_do_not_extend_the_time(self) -> None:
-        """However many come, and whatever they ask for."""
+        """For any number and kind of requests."""
         self.client.send(b"POST /key HTTP/1.1\r\nHost: h\r\n")
         self.clock.advance(limits.REQUEST_TIMEOUT_SECONDS - 1)
         self.client.send(b"Expect: nothing\r\nX: y\r\n")
@@ -337,7 +337,7 @@ class SlowClientTests(SiteTestCase):
 class ConnectionLimitTests(SiteTestCase):
     @pytest.mark.scenario("O6")
     def test_one_too_many(self) -> None:
-        """Clients cannot use up the file descriptors that peers and files need: where all wait, the next is told."""
+        """Clients cannot use up the file descriptors that peers and files need: where all wait, the next is refused."""
         self.node.at_once = False
         others = [self.client, self.served.connect(), self.served.connect()]
         for other in others:
@@ -355,7 +355,7 @@ class ConnectionLimitTests(SiteTestCase):
 
     @pytest.mark.scenario("O6")
     def test_silent_clients_lock_nobody_out(self) -> None:
-        """However many there are, who asks is answered; and the client that has been silent longest is told why it must go."""
+        """A new request is answered. The longest idle connection is closed with the reason."""
         silent = [self.client, self.served.connect(), self.served.connect()]
         for _ in range(10):
             self.clock.advance(HTTP_GRACE_SECONDS)
@@ -554,7 +554,7 @@ class SendingAheadTests(SiteTestCase):
 
 class DrainTests(SiteTestCase):
     def test_nothing_is_open(self) -> None:
-        """There is nobody to wait for."""
+        """There is no client to wait for."""
         self.client.hang_up()
         self.successResultOf(self.served.site.drained())
 
@@ -636,7 +636,7 @@ class DrainTests(SiteTestCase):
         self.assertEqual((True, 1), (late.is_closed, len(self.node.asked)))
 
     def test_asked_twice(self) -> None:
-        """Both are told, also one that asks when all is over."""
+        """So is a caller that comes after the end."""
         self.node.at_once = False
         self.client.send(post(b'{"a":"b"}'))
         first, second = self.served.site.drained(), self.served.site.drained()

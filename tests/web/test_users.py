@@ -86,7 +86,7 @@ def test_the_file_counts(site: SharedUsers) -> None:
 
 
 def test_the_last_admin(site: SharedUsers) -> None:
-    """Without one, nobody can add users any more, but through a file."""
+    """Without an admin, users can only be added through a file."""
     site.change("POST", "/v1/users", {**BOB, "role": "admin"})
     site.logins.replace({})
     reply = site.ask("DELETE", "/v1/users/bob", Authorization=basic("bob", "sesame street"))
@@ -94,7 +94,7 @@ def test_the_last_admin(site: SharedUsers) -> None:
 
 
 def test_the_own_password(site: SharedUsers) -> None:
-    """Anybody may change it, except with a token alone: a stolen one would not end with its revocation."""
+    """Every user may change it, except with a token alone: a stolen one would not end with its revocation."""
     site.change("POST", "/v1/users", BOB)
     body = b'{"password":"open sesame"}'
     assert 200 == site.ask("PUT", "/v1/user/password", body, Authorization=basic("bob", "sesame street")).status
@@ -132,7 +132,7 @@ def test_refusals(site: SharedUsers, method: str, path: str, body: Any, answer: 
 
 
 def test_two_admins_at_once(site: SharedUsers) -> None:
-    """The second is told that the user has changed since it was read."""
+    """The second fails because the user has changed since it was read."""
     site.change("POST", "/v1/users", BOB)
     site.node.at_once = False
     clients = [site.begin("PATCH", "/v1/users/bob", b'{"role":"%b"}' % role, "admin") for role in (b"read", b"admin")]

@@ -1,4 +1,4 @@
-"""The examples of docs/http-api.md, run: whoever copies one gets what the page says."""
+"""The examples of docs/http-api.md give the documented responses."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ class ExampleTests(WireTestCase):
                     self.assertEqual(expected.encode(), reply.body)
 
     def test_every_path_has_one(self) -> None:
-        """Of each path and method under /v1, but for what nobody needs to be shown."""
+        """Of each path and method under /v1, except the obvious ones."""
         asked = {(sent[0].split(" ")[0].encode(), sent[0].split(" ")[1].split("?")[0].encode()) for sent, _ in examples()}
         shown = {(method, self.served.api.find(method, path).path) for method, path in asked}
         routes = [route for route in self.served.api.routes if str not in route.endpoint.responses.values()]

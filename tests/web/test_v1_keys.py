@@ -28,7 +28,7 @@ class ReadTests(WireTestCase):
         self.assertEqual(('"2"', "2", "3"), tuple(reply.headers[n] for n in ("etag", "x-hraft-revision", "x-hraft-term")))
 
     def test_fresh_by_default(self) -> None:
-        """Nothing is served before the node is certain to have whatever was acknowledged."""
+        """Nothing is served before the node is certain to have all acknowledged writes."""
         self.node.is_fresh = False
         self.send("GET", "/v1/kv/a")
         self.assertEqual(b"", self.client.received())
@@ -37,7 +37,7 @@ class ReadTests(WireTestCase):
         self.assertEqual("3", self.reply().json()["value"])
 
     def test_a_read_that_cannot_be_confirmed(self) -> None:
-        """Told so, and when to come again; a read has no outcome."""
+        """The error states when to retry. A read has no outcome."""
         self.node.is_fresh = False
         self.send("GET", "/v1/kv/a")
         self.node.asked[-1].answer.errback(ReadFailed("no quorum"))
@@ -57,13 +57,13 @@ class ReadTests(WireTestCase):
         self.assertEqual(200, self.ask("GET", "/v1/kv/a?level=stale&max_lag=251").status)
 
     def test_a_stale_answer_of_nothing(self) -> None:
-        """That a key is not there may be as old as any value, so its age is told as well."""
+        """That a key is not there may be as old as any value, so its age is reported as well."""
         self.served.node.known_age_seconds = 0.25
         reply = self.ask("GET", "/v1/kv/missing?level=stale")
         self.assertEqual((404, "251"), (reply.status, reply.headers.get("x-hraft-age-ms")))
 
     def test_levels(self) -> None:
-        """The node is told how sure the client wants to be; by default, as sure as can be."""
+        """The default is the strongest level."""
         for query, level in (("", "linearizable"), ("?level=linearizable", "linearizable"), ("?level=lease", "lease")):
             self.ask("GET", f"/v1/kv/a{query}")
             self.assertEqual((ReadLevel(level),), self.node.asked[-1].arguments)
@@ -135,7 +135,7 @@ class ReadTests(WireTestCase):
         self.assertEqual("no-store", self.ask("GET", "/v1/kv").headers["cache-control"])
 
     def test_not_modified(self) -> None:
-        """Who has the newest is told so, without a body and without the length of one."""
+        """The response to a client with the current revision has no body and no length."""
         for tags in ('"2"', 'W/"2"', '"1", "2"', '"x",W/"2"', "*", '"1",\t"2"', ', "2" ,, "1",'):
             reply = self.ask("GET", "/v1/kv/a", If_None_Match=tags)
             self.assertEqual((304, b"", '"2"'), (reply.status, reply.body, reply.headers["etag"]), tags)
@@ -217,7 +217,7 @@ class WriteTests(WireTestCase):
         self.assertEqual(b"", self.ask("GET", "/v1/kv/a?raw").body if self.put("a", b"") else None)
 
     def test_previous(self) -> None:
-        """What was there, or that nothing was; nothing is said where nobody asked."""
+        """The response has the record or its absence, but only if the client asked for it."""
         self.assertNotIn("prev", self.put("a", b"1"))
         self.assertIsNone(self.put("b?prev")["prev"])
         prev = {"key": "a", "value": "1", "create_revision": 1, "mod_revision": 1, "version": 1, "lease": None}
@@ -226,7 +226,7 @@ class WriteTests(WireTestCase):
         self.assertEqual({"deleted": 1, "revision": 4, "prev": {**prev, "value": "2", "mod_revision": 3, "version": 2}}, deleted)
 
     def test_if_match(self) -> None:
-        """Only over the revision that the client has seen; else nothing is done, and it is told what is there now."""
+        """Only over the revision that the client has seen; else nothing is done, and the current record is returned."""
         self.put("a", b"1")
         problem = self.refused(412, "condition_failed", "PUT", "/v1/kv/a", b"2", If_Match='"7"')
         current = {"key": "a", "value": "1", "create_revision": 1, "mod_revision": 1, "version": 1, "lease": None}
@@ -322,7 +322,7 @@ class WriteTests(WireTestCase):
 
     @pytest.mark.scenario("C4", "C5")
     def test_outcomes(self) -> None:
-        """What is not known is told as that."""
+        """An unknown outcome is reported as unknown."""
         self.node.at_once = False
         self.send("PUT", "/v1/kv/a", b"x")
         self.node.asked[-1].answer.errback(OutcomeUnknown("the leader is gone"))
@@ -337,7 +337,7 @@ class FollowerTests(WireTestCase):
         self.node.leads, self.node.known_leader = False, ToldLeader()
 
     def test_writes_are_passed_on(self) -> None:
-        """Any node takes any write; the revision is the write's, whatever this node has seen."""
+        """Any node takes any write; the revision is the write's, even if this node lags."""
         self.node.at_once = False
         self.send("PUT", "/v1/kv/a", b"x")
         told = self.node.state_machine.restored(self.node.state_machine.snapshot()).apply(9, self.node.asked[-1].arguments[0])
@@ -352,7 +352,7 @@ class FollowerTests(WireTestCase):
         self.assertEqual(0, self.node.state_machine.revision)
 
     def test_redirect(self) -> None:
-        """By choice to the leader instead, with everything that was said."""
+        """The redirect to the leader keeps all parameters."""
         paths = {"PUT": "/v1/kv/%ff?prev&redirect", "DELETE": "/v1/kv?prefix=a&redirect", "POST": "/v1/leases?redirect"}
         for method, path in paths.items():
             reply = self.ask(method, path, b'{"ttl":1}')

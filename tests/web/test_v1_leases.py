@@ -37,7 +37,7 @@ class LeaseTests(WireTestCase):
             self.assertEqual("not done", self.refused(429, "too_many_leases", "POST", "/v1/leases", b'{"ttl":60}')["outcome"])
 
     def test_a_keep_alive_that_is_not_confirmed(self) -> None:
-        """Nothing was prolonged, and the client is told so: it is a write, if one without an entry."""
+        """Nothing was prolonged, and the client gets an error: it is a write, if one without an entry."""
         self.served.lease_clock.keep_alive = lambda lease: fail(ReadFailed("the leader changed"))  # type: ignore[method-assign]
         self.assertEqual("not done", self.refused(503, "read_failed", "POST", "/v1/leases/1/keepalive")["outcome"])
 
@@ -117,7 +117,7 @@ class SessionTests(WireTestCase):
         self.refused(400, "bad_request", "DELETE", "/v1/sessions/x")
 
     def test_every_write_once(self) -> None:
-        """Each is done once and answered alike, whatever has happened in between; another under the same number is a mistake."""
+        """Each is done once and answered alike, despite writes in between; another under the same number is a mistake."""
         self.node.put(OpenSession())
         self.node.put_line(2, encode_command(GrantLease(9)))
         writes = (
@@ -141,7 +141,7 @@ class SessionTests(WireTestCase):
             self.refused(422, "serial_reused", "PUT", "/v1/kv/x", b"", Idempotency_Key=f"1/{serial}")
 
     def test_a_failed_condition_is_an_answer(self) -> None:
-        """Done again, it might succeed: and the client that was told of a failure would be wrong."""
+        """Done again, it might succeed: and the client that received a failure would be wrong."""
         self.node.put(OpenSession())
         self.refused(412, "condition_failed", "PUT", "/v1/kv/a", b"1", If_Match="*", Idempotency_Key="1/1")
         self.node.put(Set(b"a", b"0"))

@@ -24,7 +24,7 @@ class ListingTests(WireTestCase):
         return [record.get("key", record.get("key_base64")) for record in page["kvs"]]
 
     def test_records(self) -> None:
-        """As a single key is told, in the order of the bytes."""
+        """Each has the same form as a single key."""
         page = self.answered(200, "GET", "/v1/kv?prefix=b/&limit=1")
         record = {"key": "b/1", "value": "vb/1", "create_revision": 1, "mod_revision": 1, "version": 1, "lease": None}
         self.assertEqual({"kvs": [record], "next": "b/1", "count": 3, "revision": 1}, page)
@@ -49,7 +49,7 @@ class ListingTests(WireTestCase):
             self.assertEqual(expected, self.keys(query), query)
 
     def test_pages(self) -> None:
-        """`next` leads through all keys, each once, whatever bytes they have."""
+        """`next` leads through all keys, each once, with any bytes in them."""
         seen, after = [], ""
         for _ in range(2):
             page = self.answered(200, "GET", f"/v1/kv?limit=3{after}")
@@ -69,7 +69,7 @@ class ListingTests(WireTestCase):
         self.assertEqual(expected, self.answered(200, "GET", "/v1/kv?prefix=b&count_only"))
 
     def test_a_page_is_bounded(self) -> None:
-        """By bytes too; but one key that fills it alone is told, or the reader would never get past it."""
+        """By bytes too; but one key that fills it alone is returned, or the reader would never get past it."""
         for key in (b"x/1", b"x/2", b"x/3"):
             self.node.put(Set(key, b"x" * 1000))
         for size_bytes, count in ((1, 1), (2300, 2), (10**6, 3)):
@@ -121,7 +121,7 @@ class DeletingTests(WireTestCase):
         self.assertEqual([], self.node.asked)
 
     def test_too_many(self) -> None:
-        """An entry is carried out in one go, and everybody waits for it."""
+        """An entry is carried out in one go, and all clients wait for it."""
         self.node.put(SetMany(((b"a", b""), (b"b", b""), (b"c", b""))))
         with mock.patch.object(limits, "DELETE_KEYS_COUNT", 2):
             problem = self.refused(422, "too_many_keys", "DELETE", "/v1/kv?prefix=&all")
@@ -132,7 +132,7 @@ class DeletingTests(WireTestCase):
 class WalkTests(WireTestCase):
     @given(st.sets(st.binary(min_size=1, max_size=3), max_size=12), st.integers(1, 4), st.binary(max_size=2))
     def test_any_keys_by_pages(self, keys: set[bytes], limit: int, prefix: bytes) -> None:
-        """Whatever the keys are, walking the pages gives those with the prefix, once and in order."""
+        """For any keys, walking the pages gives those with the prefix, once and in order."""
         self.setUp()
         for key in keys:
             self.node.put(Set(key, b""))

@@ -1,4 +1,4 @@
-"""/v1/openapi.json: it describes what is under /v1, and the health checks, and whatever it allows is answered as it says."""
+"""/v1/openapi.json describes /v1 and the health checks, and the responses conform to it."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class DescriptionTests(WireTestCase):
 
 
 class _Node:
-    """A node with a few of everything, asked by whatever a prepared request says."""
+    """A node with sample data that answers prepared requests."""
 
     def __init__(self) -> None:
         self.served = Served()
@@ -94,7 +94,7 @@ class _Node:
 
 
 class ConformanceTests(TestCase):
-    """schemathesis asks whatever the document allows, and much that it does not."""
+    """schemathesis sends requests that the document allows, and many that it does not."""
 
     def test_whatever_is_asked(self) -> None:
         """No defect, no status and no type that the document does not know, and no answer of another shape."""

@@ -104,7 +104,7 @@ class TransactionTests(WireTestCase):
         self.assertEqual(("2", None), tuple(self.answered(200, "GET", "/v1/kv/a")[name] for name in ("value", "lease")))
 
     def test_a_delete_of_a_range(self) -> None:
-        """Told how many, and what they were if that was asked for."""
+        """The result has the number of deleted keys, and their records on request."""
         for key in (b"a", b"b", b"c"):
             self.node.put(Set(key, b"x"))
         self.assertEqual([{"delete": {"deleted": 2}}], self.txn(then=[{"delete": {"start": "b"}}])["results"])
@@ -225,7 +225,7 @@ class TransactionTests(WireTestCase):
         self.assertEqual(1, len(self.txn(**deep["then"][0]["txn"])["results"]))
 
     def test_twice_in_a_branch(self) -> None:
-        """Which of the two would a watcher be told? In different branches there is no such question."""
+        """Which of the two would a watcher receive? In different branches there is no such question."""
         for other in (A, {"delete": {"key": "a"}}, {"delete": {"prefix": "", "all": True}}):
             self.bad(422, "key_written_twice", {"then": [A, other]})
             self.bad(422, "key_written_twice", {"else": [other, A]})
@@ -351,7 +351,7 @@ class RepeatedNamesTests(WireTestCase):
 class ModelTests(WireTestCase):
     @given(st.lists(st.tuples(_compares, _branches, _branches), min_size=1, max_size=6))
     def test_any_transactions(self, transactions: list[Any]) -> None:
-        """Whatever is compared and done, the answers are those of the model, and so is what remains."""
+        """For any comparisons and operations, the results and the final state match the model."""
         self.setUp()
         model = Model()
         for compares, then, otherwise in transactions:

@@ -1,4 +1,4 @@
-"""GET /v1/watch, byte for byte, on connections of both ways in."""
+"""GET /v1/watch, byte for byte."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def unchunked(data: bytes) -> tuple[bytes, bool]:
 
 
 class WatchTestCase(SynchronousTestCase):
-    """A site over a node that answers when told."""
+    """A site with a fake node."""
 
     def setUp(self) -> None:
         self.served = Served()
@@ -120,7 +120,7 @@ class StreamTests(WatchTestCase):
             self.assertIn(b"Content-Type: " + expected, self.head, accept)
 
     def test_lines(self) -> None:
-        """For whoever reads line by line: the same, with the kind inside."""
+        """For clients that read line by line: the same, with the kind inside."""
         client = self.watch("?prefix=a", LINES)
         self.node.change(put("a"))
         self.served.clock.advance(0)
@@ -139,7 +139,7 @@ class StreamTests(WatchTestCase):
         self.assertFalse({"key", "value"} & set(event))
 
     def test_what_is_watched(self) -> None:
-        """Any of the ways in which a range can be said."""
+        """Any of the ways in which a range can be specified."""
         for query, seen in (
             ("", "abcd"),
             ("?prefix=", "abcd"),
@@ -195,7 +195,7 @@ class BeginningTests(WatchTestCase):
     """When a watch begins, and when it does not."""
 
     def test_now_is_not_before_what_was_acknowledged(self) -> None:
-        """A write that a client had answered before it asked for a watch is not told as news; on a follower, too."""
+        """A write that was acknowledged before the watch began is not sent as a change, also on a follower."""
         client = self.served.connect()
         client.send(get("/v1/watch"))
         self.assertEqual((["confirm_read"], b""), ([asked.how for asked in self.node.asked], client.received()))
@@ -211,7 +211,7 @@ class BeginningTests(WatchTestCase):
         self.assertEqual([], self.node.asked)
 
     def test_a_node_that_lags_finds_out(self) -> None:
-        """A client that comes from a node that was further is not told that it is wrong."""
+        """A client that comes from a node that was further is not refused."""
         client = self.served.connect()
         client.send(get("/v1/watch?since=1"))
         self.node.change(put("a"), put("b"))
@@ -255,7 +255,7 @@ class BeginningTests(WatchTestCase):
         self.assertIn(b'"read_failed"', client.received())
 
     def test_leaves_places_to_others(self) -> None:
-        """Watchers hold their connections; whoever reads and writes must find one."""
+        """Watchers hold their connections; other clients must find one."""
         self.served = Served(connections_count=4)
         self.node = self.served.node
         for _ in range(3):
@@ -296,7 +296,7 @@ class EndTests(WatchTestCase):
         self.refused("/v1/watch", 503, "stopping")
 
     def test_a_stop_while_the_leader_is_asked(self) -> None:
-        """Whoever is about to begin is told the same."""
+        """A watch that is about to begin gets the same reason."""
         client = self.served.connect()
         client.send(get("/v1/watch"))
         drained = self.served.site.drained()
@@ -305,7 +305,7 @@ class EndTests(WatchTestCase):
         self.successResultOf(drained)
 
     def test_who_does_not_read_costs_a_buffer_and_then_nothing(self) -> None:
-        """Memory is bounded whatever is written and however many do not read; and after a while they are cut off."""
+        """Memory is bounded for any writes and any number of stalled clients; and after a while they are cut off."""
         client = self.watch()
         client.transport.is_slow_to_send = True
         for number in range(40):
@@ -334,7 +334,7 @@ class EndTests(WatchTestCase):
         self.assertEqual([(1, 500), (2, 1), (3, 500)], [(revision, len(events)) for revision, events in told(unchunked(data)[0])])
 
     def test_within_a_message_there_is_no_other(self) -> None:
-        """The connection breaks, so that nobody takes half a change for a whole one."""
+        """The connection breaks, so that no client takes half a change for a whole one."""
         client = self.watch()
         client.transport.is_slow_to_send = True
         self.node.change(put_many(**{f"k{number}": "x" * 1000 for number in range(500)}))

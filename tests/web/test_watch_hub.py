@@ -1,4 +1,4 @@
-"""What watchers are told: every change once and in order, whoever reads how fast, and whatever comes in between."""
+"""Watchers receive every change once and in order, at any reading speed and despite interruptions."""
 
 from __future__ import annotations
 
@@ -109,7 +109,7 @@ class TellingTests(HubTestCase):
         self.assertEqual([], seen)
 
     def test_a_late_comer_is_told_nothing_twice(self) -> None:
-        """It comes between a change and the turn in which the others are told."""
+        """It comes between a change and the turn in which the others are served."""
         first = self.watched.watch()
         self.watched.change(put("a"))
         second, third = self.watched.watch(), self.watched.watch(since=0)
@@ -187,7 +187,7 @@ class SlowTests(HubTestCase):
         self.assertEqual(told(fast.data), told(slow.data))
 
     def test_who_caught_up_is_told_with_the_others(self) -> None:
-        """It is not told of anything twice at the seam."""
+        """It receives no duplicates at the transition."""
         slow = self.watched.watch(room_bytes=200)
         self.watched.change(*(put("a", str(number)) for number in range(5)))
         self.watched.settle()
@@ -201,7 +201,7 @@ class SlowTests(HubTestCase):
         self.assertEqual(1, len(self.watched.hub._groups))
 
     def test_a_mark_may_be_one_too_many(self) -> None:
-        """A client that reads nothing although nothing happens is not told of old things when it reads again."""
+        """A client that reads nothing although nothing happens receives no old messages when it reads again."""
         change(self.watched.store, put("a"), put("b"))
         slow = self.watched.watch(room_bytes=60)
         self.watched.clock.pump([1.0] * 16)
@@ -212,7 +212,7 @@ class SlowTests(HubTestCase):
         self.assertEqual([(3, ["c=1"])], told(slow.data))
 
     def test_who_catches_up_waits_for_the_others(self) -> None:
-        """It is not told of what they are yet to be told of, nor does it keep the reactor busy until they are."""
+        """It does not get changes before the others, nor does it keep the reactor busy until then."""
         slow, fast = self.watched.watch(room_bytes=1), self.watched.watch()
         send = fast.send
         self.patch(fast, "send", lambda data: [send(data), self.watched.clock.advance(0.5)])
@@ -227,7 +227,7 @@ class SlowTests(HubTestCase):
         self.assertEqual([(1, ["a=1"]), (2, ["b=1"])], told(slow.data))
 
     def test_who_does_not_read_at_all_is_cut_off(self) -> None:
-        """It holds a place that others want. It may come back, and is told why it was cut."""
+        """It holds a place that others want. It may come back, and receives the reason."""
         slow, fast = self.watched.watch(room_bytes=1), self.watched.watch()
         self.watched.clock.pump([1.0] * (int(limits.WATCH_UNREAD_SECONDS) - 1))
         self.assertEqual((None, 2), (slow.ended_with, len(self.watched.hub)))
@@ -245,7 +245,7 @@ class SlowTests(HubTestCase):
         self.assertIsNone(slow.ended_with)
 
     def test_who_is_too_far_behind_is_cut_off(self) -> None:
-        """What it should be told next is not known any more, and a gap would be worse than an end."""
+        """Its next change is no longer in the history, and a gap would be worse than an end."""
         self.watched = Watched(store(remembers_count=3))
         slow = self.watched.watch(room_bytes=1)
         for number in range(5):
@@ -270,7 +270,7 @@ class SlowTests(HubTestCase):
         self.assertEqual(list(range(1, 3001)), [revision for revision, _ in told(stream.data)])
 
     def test_a_portion_is_a_portion(self) -> None:
-        """Whatever happens in one turn, a client that does not read is sent little more than a portion of it."""
+        """However much happens in one turn, a client that does not read is sent little more than a portion of it."""
         slow = self.watched.watch(room_bytes=1)
         slow.read()
         self.watched.settle()
@@ -299,7 +299,7 @@ class EndTests(HubTestCase):
             self.assertEqual([(1, ["a=1"]), (2, ["b=1"]), (3, ["c=1"])], told(each.data))
 
     def test_a_snapshot_that_does_not_is_an_end(self) -> None:
-        """Nobody is told of the changes after a gap as if there were none."""
+        """No watcher receives changes after a hidden gap."""
         stream = self.watched.watch()
         newer = store(remembers_count=2)
         change(newer, *(put("a", str(number)) for number in range(9)))
@@ -342,7 +342,7 @@ class EndTests(HubTestCase):
         self.watched.watch()
 
     def test_a_stop_ends_all(self) -> None:
-        """With a reason, and whatever they wait for; and nobody new comes."""
+        """Watches in every state end with a reason, and new ones are refused."""
         streams = [self.watched.watch(), self.watched.watch(room_bytes=1)]
         self.watched.change(put("a"))
         self.watched.hub.stop()
@@ -364,7 +364,7 @@ class EndTests(HubTestCase):
         return self.assertRaises(Problem, self.watched.hub.check, since).members["code"]
 
     def test_who_has_gone_is_forgotten_at_once(self) -> None:
-        """In step, behind, or full; also while others are being told."""
+        """In step, behind, or full; also while others are being served."""
         change(self.watched.store, *(put("a") for _ in range(5)))
         gone = [self.watched.watch(), self.watched.watch(since=0), self.watched.watch(room_bytes=1)]
         last = self.watched.watch()
@@ -414,7 +414,7 @@ steps = st.lists(
 
 
 class ResumingTests(SynchronousTestCase):
-    """The promise, whatever happens."""
+    """The guarantee holds for any sequence of events."""
 
     @settings(max_examples=300)
     @given(st.lists(st.tuples(views, st.sampled_from([None, 1, 300])), min_size=3, max_size=3), steps)

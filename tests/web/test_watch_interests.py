@@ -1,4 +1,4 @@
-"""Who is interested in a key, against a model that looks at everybody."""
+"""The lookup of the watchers of a key, against a model that checks every watcher."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class InterestsTests(TestCase):
 
     @given(st.lists(ranges, max_size=12), st.data())
     def test_finds_whose_range_a_key_is_in(self, added: list[tuple[bytes, bytes | None]], data: st.DataObject) -> None:
-        """Whoever is not found is never told, and whoever is found wrongly is told of what it may not even be meant to see."""
+        """A missed watcher loses changes, and a wrong match may reveal keys without permission."""
         interests: Interests[int] = Interests()
         for number, (start, end) in enumerate(added):
             interests.add(start, end, number)

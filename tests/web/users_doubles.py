@@ -62,7 +62,7 @@ class GuardedSite:
         self.reset()
 
     def reset(self) -> None:
-        """As in the beginning, and long after it: nobody was wrong lately. A new site would cost fifty times as much."""
+        """As in the beginning, and long after it: no recent failed logins. A new site would cost fifty times as much."""
         node = self.node
         node.state_machine = KeyValueStore()
         node.asked.clear()

@@ -1,4 +1,4 @@
-"""What the tests of watches share: a store with changes in it, and streams whose clients read when told."""
+"""What the tests of watches share: a store with changes in it, and streams whose clients read on demand."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def _short(event: dict[str, Any]) -> str:
 
 @dataclass(eq=False)
 class ToldStream:
-    """A client that has read nothing since it was last told to; `room_bytes` None: it reads all the time."""
+    """A client that reads only on demand; `room_bytes` None: it reads all the time."""
 
     hub: Hub
     room_bytes: int | None = None

@@ -1,4 +1,4 @@
-"""What the tests of the web share: a node that answers when told, and a client's end of one connection."""
+"""What the tests of the web share: a fake node, and a client's end of one connection."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ class Asked:
 
 @dataclass
 class ToldNode:
-    """A node0 that leads, or not, and answers when told."""
+    """A node0 that leads or follows. The test decides when it responds."""
 
     node_id: str = "node0"
     cluster_id: str = "c1"
@@ -550,7 +550,7 @@ class Reply:
 
 
 class WireTestCase(SynchronousTestCase):
-    """A node that applies at once, and a client of it that says exactly what it is told to."""
+    """A node that applies at once, and a client that sends requests exactly as given."""
 
     def setUp(self) -> None:
         self.served = Served()
@@ -603,7 +603,7 @@ class WireTestCase(SynchronousTestCase):
 
 
 class ApiTestCase(SynchronousTestCase):
-    """The HTTP face of a node that answers when told."""
+    """The HTTP API of a fake node."""
 
     forward = False
 
