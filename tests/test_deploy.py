@@ -54,7 +54,7 @@ def test_the_units_fit_the_node() -> None:
 
 
 @pytest.mark.parametrize("name", ["http", "raft"])
-def test_the_socket_units_say_what_the_options_ask_for(name: str) -> None:
+def test_the_socket_units_match_the_options(name: str) -> None:
     """With a different name, the node would not start."""
     text = (DEPLOY / f"hraft-{name}@.socket").read_text("utf-8")
     socket_unit = unit(f"hraft-{name}@.socket")["Socket"]
@@ -101,7 +101,7 @@ def test_the_container_takes_what_the_build_needs() -> None:
     assert ["${PYTHON} AS build", "${PYTHON}"] == stages
 
 
-def test_the_container_runs_a_node_as_nobody_special() -> None:
+def test_the_container_runs_a_node_as_an_unprivileged_user() -> None:
     """The container has a valid command line that accepts more options, and a matching user and stop signal."""
     steps = dict(container_steps())
     assert ("10001", "SIGTERM", "/data", "11000 12000") == (steps["USER"], steps["STOPSIGNAL"], steps["VOLUME"], steps["EXPOSE"])

@@ -141,14 +141,14 @@ def needs_row(text: str) -> bool:
     return not EXPLANATION.search(text) and not any(re.search(pattern(phrase), text.replace(GAP, "....")) for phrase in PHRASES)
 
 
-def test_every_error_says_what_to_do() -> None:
+def test_every_error_has_a_solution() -> None:
     """Either in its message, or in a row of docs/errors.md."""
     found = refusals()
     assert len(found) > 50
     assert [] == [f"{where}: {text}" for where, text in found if needs_row(text)]
 
 
-def test_what_the_log_says_of_trouble_says_what_to_do() -> None:
+def test_logged_problems_have_a_solution() -> None:
     """Operators receive alerts for log lines with the level error or critical."""
     said = [
         re.sub(r"\{\w+\}", GAP, sentence(node.args[0]))

@@ -171,7 +171,7 @@ def test_file_that_others_can_write_is_not_loaded(tmp_path: Path, logged: list[L
     assert any("other users of this machine can read it" in event["log_format"] for event in logged)
 
 
-def test_whose_file_it_is(tmp_path: Path, logged: list[LogEvent]) -> None:
+def test_the_file_must_belong_to_root_or_the_user_of_the_node(tmp_path: Path, logged: list[LogEvent]) -> None:
     """It belongs to root or to the user of the node, as with ssh: its owner can become an admin."""
     with patch("os.geteuid", return_value=1000):
         assert [False, False, True] == [is_anothers(owner) for owner in (0, 1000, 1001)]

@@ -62,7 +62,7 @@ class LoginTests(SynchronousTestCase):
             self.assertEqual(ADA, self.ask(header), header)
         self.assertEqual(BOB, self.ask(b"Bearer token-3"))
 
-    def test_what_is_wrong(self) -> None:
+    def test_wrong_credentials_are_refused(self) -> None:
         """No header, half of one, another's secret, a hash in the place of what it was made of."""
         wrong = (
             *(None, b"", b"Basic", b"Bearer ", b"Basic !", b"Basic " + b64encode(b"ada"), b"Digest x", b"sesame:x"),
@@ -79,7 +79,7 @@ class LoginTests(SynchronousTestCase):
             self.logins.user_of(basic(name, "wrong"), "192.0.2.1").addErrback(lambda _: None)  # type: ignore[union-attr]
         self.assertEqual(3, self.thread.work())
 
-    def test_hashed_once(self) -> None:
+    def test_a_correct_password_is_hashed_once(self) -> None:
         """What is right is remembered, and those who come meanwhile wait for the same answer."""
         asked = [self.logins.user_of(RIGHT, "192.0.2.1") for _ in range(20)]
         self.assertEqual(1, self.thread.work())
@@ -107,7 +107,7 @@ class LoginTests(SynchronousTestCase):
         self.assertEqual("read", found.role if isinstance(found, User) else found)
 
     @pytest.mark.scenario("O20")
-    def test_o20_too_many_wrong_ones(self) -> None:
+    def test_o20_failed_logins_are_limited(self) -> None:
         """One address may try one user ten times, then now and then; the secret is not even looked at."""
         for number in range(FAILED_LOGINS_OF_USER_COUNT):
             self.assertEqual("LoginNeeded", self.ask(basic("ada", str(number))))

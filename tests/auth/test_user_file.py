@@ -69,7 +69,7 @@ def test_a_mistake_of_any_length_is_a_line() -> None:
     assert len(str(caught.value)) < 400
 
 
-def test_hashes() -> None:
+def test_hashes_are_salted_and_match_only_their_password() -> None:
     """The right password and no other; the same twice is not the same hash; a token has enough chance in it."""
     kept = hash_password(b"secret", log_n=10)
     assert (True, False) == (is_password(b"secret", kept), is_password(b"Secret", kept))
@@ -164,7 +164,7 @@ def test_one_at_a_time(tmp_path: Path) -> None:
     assert ["ada"] == list(read_users(path))
 
 
-def test_not_there(tmp_path: Path) -> None:
+def test_a_missing_file_is_reported(tmp_path: Path) -> None:
     """One sentence with the path, unless that may be user:password."""
     with pytest.raises(BadUserFile, match=r"users cannot be read: No such file"):
         read_users(str(tmp_path / "users"))

@@ -28,7 +28,7 @@ class CertsTests(TestCase):
         self.assertEqual(code, result.exit_code, result.output)
         return out or result.output
 
-    def test_a_trial(self) -> None:
+    def test_created_certificates_are_reported_and_usable(self) -> None:
         """Each command says what it has made, and what it has made is of use."""
         folder = str(self.folder)
         self.assertTrue(self.certs("ca", folder).startswith(f"{folder}/ca.pem  {folder}/ca-key.pem  until 20"))
@@ -49,13 +49,13 @@ class CertsTests(TestCase):
 
 
 class OptionTests(TestCase):
-    def test_half_a_pair(self) -> None:
+    def test_a_certificate_and_its_key_are_required_together(self) -> None:
         """One line and exit code 2, before any request."""
         made = certificates.expired("localhost")
         result = CliRunner().invoke(main, ["--cert", made.certificate, "get", "a"])
         self.assertEqual((2, True), (result.exit_code, "cert and key are used together" in result.output), result.output)
 
-    def test_certificates_that_are_not_fit(self) -> None:
+    def test_unusable_certificates_are_refused(self) -> None:
         """The client that the command makes does not come to be."""
         made = certificates.expired("localhost")
         for files, message in (

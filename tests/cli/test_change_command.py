@@ -86,7 +86,7 @@ def test_a_command_that_fails(capfd: pytest.CaptureFixture[str]) -> None:
     assert (2, True) == (result.exit_code, "cannot run 'no-such-program': program not found" in result.stderr)
 
 
-def test_a_stop(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_stop_ends_the_command_and_drops_pending_changes(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     """The command is ended, and does not run for the changes that wait."""
     ready = tmp_path / "ready"
     os.mkfifo(ready)

@@ -394,7 +394,7 @@ class ClusterTests(TestCase):
             self.assertIn(b"\r\nAuthorization: Bearer token-1\r\n", asked.partition(b"\r\n\r\n")[0] + b"\r\n")
             self.assertNotIn(b"Authorization", requests(reads, 1, 1)())
 
-    def test_status_tells_of_backups(self) -> None:
+    def test_status_reports_backups(self) -> None:
         """A script that watches a cluster must see that its backups fail; None from a node that makes none."""
         names = ("term", "commit_index", "applied_index", "snapshot_index", "revision", "keys_count", "age_ms")
         told = {"me": {"id": "n0"}, "role": "leader", "leader": {"id": "n0"}, "version": "1", **dict.fromkeys(names, 1)}
@@ -403,7 +403,7 @@ class ClusterTests(TestCase):
             _, out = run(DoubleClient(cluster=self.VIEW, status=status), "status", is_json=True)
             self.assertEqual(expected, json.loads(out.splitlines()[0])["backups"])
 
-    def test_status_tells_of_alarms(self) -> None:
+    def test_status_reports_alarms(self) -> None:
         """Each alarm once, with its solution, and the lag and free space of each node."""
         names = ("term", "commit_index", "applied_index", "snapshot_index", "revision", "keys_count", "age_ms")
         alarm = {"kind": "disk_full", "members": ["n0"], "detail": "3 MiB left", "advice": "make room"}

@@ -42,19 +42,19 @@ main()
 class InterruptTests(TestCase):
     """Ctrl-C is an answer, not a defect."""
 
-    def test_while_it_is_imported(self) -> None:
+    def test_an_interrupt_during_imports_is_silent(self) -> None:
         """Half a second in which Python would print the imports that it was in the middle of."""
         restored = "import signal; signal.signal(signal.SIGINT, signal.default_int_handler)\n"
         done = subprocess.run([sys.executable, "-c", restored + INTERRUPTED], capture_output=True, timeout=120)
         self.assertEqual((-signal.SIGINT, b"", b""), (done.returncode, done.stdout, done.stderr))
 
-    def test_where_it_is_ignored(self) -> None:
+    def test_an_ignored_interrupt_stays_ignored(self) -> None:
         """As in the background of a shell script: it stays so."""
         ignored = "import signal; signal.signal(signal.SIGINT, signal.SIG_IGN)\n"
         done = subprocess.run([sys.executable, "-c", ignored + INTERRUPTED], capture_output=True, timeout=120)
         self.assertEqual((0, b""), (done.returncode, done.stderr))
 
-    def test_where_no_reactor_runs(self) -> None:
+    def test_an_interrupt_without_a_reactor(self) -> None:
         """1 would be a "no", as of a log that is damaged."""
         with patch("hraft.cli.log.held", side_effect=KeyboardInterrupt):
             result = CliRunner().invoke(main, ["log", "verify", "nowhere"])
@@ -72,7 +72,7 @@ class WrongCommandLineTests(TestCase):
         self.assertEqual("usage", found["error"])
         return found
 
-    def test_with_json(self) -> None:
+    def test_usage_errors_are_json_on_request(self) -> None:
         """Before the subcommand, in it, in its arguments, and in what it makes of them."""
         self.assertIn("--nonesuch", self.error("--nonesuch", "get", "a")["detail"])
         self.assertIn("nonesuch", self.error("nonesuch")["detail"])
@@ -90,7 +90,7 @@ class WrongCommandLineTests(TestCase):
             self.assertIn(f"write -- before arguments that begin with -, for example: {example}", " ".join(result.stderr.split()))
             self.assertIn(example, CliRunner().invoke(main, ["--json", *words], prog_name="hraft").stderr)
 
-    def test_without(self) -> None:
+    def test_usage_errors_show_the_usage_by_default(self) -> None:
         """For people, with the usage; and a group alone is asking for help."""
         result, _ = run(None, "get")
         self.assertIn("Usage: hraft get", result.stderr)
@@ -133,7 +133,7 @@ class GlobalOptionTests(TestCase):
 
 
 class OtherNameTests(TestCase):
-    def test_other_names(self) -> None:
+    def test_aliases_are_accepted_but_not_listed(self) -> None:
         """Names of other tools are accepted, but not listed."""
         self.assertEqual(0, run(DoubleClient(put=PutResult(b"a", 7, 7, 1)), "set", "a", "1")[0].exit_code)
         self.assertEqual(0, run(DoubleClient(delete=DeleteResult(1, 8)), "rm", "a")[0].exit_code)

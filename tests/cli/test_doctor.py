@@ -80,7 +80,7 @@ class ClusterTests(TestCase):
         """In a cluster that is well but for one thing that one node says."""
         return self.found(*(look(name, **(changes if name == of else {})) for name in NAMES))
 
-    def test_a_cluster_that_is_well(self) -> None:
+    def test_a_healthy_cluster(self) -> None:
         """A doctor who always finds something is not asked again."""
         self.assertEqual([], self.whole())
 
@@ -120,7 +120,7 @@ class ClusterTests(TestCase):
             [finding] = findings_of_cluster([Look("n1", "u", error)])
             self.assertIn(advice, finding.advice)
 
-    def test_one_that_was_removed(self) -> None:
+    def test_a_removed_node(self) -> None:
         """Its view is outdated, so its reports of a lost quorum and of members are ignored."""
         unheard = view(*(member(name, last_contact_seconds=None) for name in NAMES))
         removed = look("n1", unheard, removed_index=19, alarms=[{"kind": "k", "members": [], "detail": "d", "advice": "a"}])
@@ -191,7 +191,7 @@ class MachineTests(TestCase):
         metrics = {**METRICS, **changes.pop("metrics", {})}
         return bad(findings_of_machines([dataclasses.replace(look("n1"), metrics=metrics, **changes)], has_login, lambda: NOW))
 
-    def test_a_machine_that_is_well(self) -> None:
+    def test_a_healthy_machine(self) -> None:
         """Nothing to say; nor of one that tells nothing of itself."""
         self.assertEqual([], self.found())
         self.assertEqual(
@@ -199,23 +199,23 @@ class MachineTests(TestCase):
             bad(findings_of_machines([dataclasses.replace(look("n1"), metrics={}, clock_ahead_seconds=None)], True, lambda: NOW)),
         )
 
-    def test_disks(self) -> None:
+    def test_disk_problems_are_reported(self) -> None:
         """Before it is full, and when it is; and one that refuses."""
         self.assertEqual([(Level.WARNING, "disk", "n1")], self.found(metrics={"hraft_disk_free_bytes": 300e6}))
         self.assertEqual([(Level.PROBLEM, "disk", "n1")], self.found(metrics={"hraft_disk_free_bytes": 60e6}))
         self.assertEqual([(Level.WARNING, "disk", "n1")], self.found(metrics={"hraft_disk_errors_total": 1.0}))
 
-    def test_open_files(self) -> None:
+    def test_a_low_limit_of_open_files_is_reported(self) -> None:
         """Too low a limit, and one that is nearly reached."""
         self.assertEqual([(Level.WARNING, "open files", "n1")], self.found(metrics={"process_max_fds": 1024.0}))
         self.assertEqual([(Level.WARNING, "open files", "n1")], self.found(metrics={"process_open_fds": 60000.0}))
 
-    def test_clocks(self) -> None:
+    def test_clock_skew_is_reported(self) -> None:
         """A second's difference is in how it is measured."""
         self.assertEqual([], self.found(clock_ahead_seconds=-1.0))
         self.assertEqual([(Level.WARNING, "clock", "n1")], self.found(clock_ahead_seconds=-60.0))
 
-    def test_certificates(self) -> None:
+    def test_expiring_certificates_are_reported(self) -> None:
         """Those that end within 14 days, as in the log of the node, and those that have ended."""
         for use in ("HTTPS", "peers"):
             name = f'hraft_certificate_expires_timestamp_seconds{{use="{use}"}}'
@@ -253,7 +253,7 @@ def found_in(directory: Path, mounts: str = "") -> list[tuple[Level, str, str]]:
     return [(level, check, "") for level, check, _ in bad(findings) if check != "room"]
 
 
-def test_a_directory_that_is_well(directory: Path) -> None:
+def test_a_healthy_directory(directory: Path) -> None:
     """Nothing is written there by looking."""
     before = sorted(directory.rglob("*"))
     assert [] == found_in(directory)
@@ -266,7 +266,7 @@ def test_a_directory_that_others_may_read(directory: Path) -> None:
     assert [(Level.WARNING, "rights", "")] == found_in(directory)
 
 
-def test_file_systems_that_forget(directory: Path) -> None:
+def test_volatile_file_systems(directory: Path) -> None:
     """The nearest mount counts, and of two at one place the later one."""
     for kind in ("tmpfs", "nfs4", "overlay"):
         assert [(Level.WARNING, "file system", "")] == found_in(directory, f"a / ext4 rw\nb {directory} {kind} rw\n")
@@ -323,7 +323,7 @@ class Nodes:
 class CommandTests(TestCase):
     """What is printed, and the exit code."""
 
-    def test_all_members_are_looked_at(self) -> None:
+    def test_all_members_are_checked(self) -> None:
         """Also those that are not in the arguments, and each only once."""
         client = Nodes()
         run(client, "doctor")
@@ -348,7 +348,7 @@ class CommandTests(TestCase):
         run(client, "doctor")
         self.assertEqual(["http://a:1", "http://b:2"], client.asked)
 
-    def test_exit_codes(self) -> None:
+    def test_the_exit_code_is_that_of_the_worst_finding(self) -> None:
         """The worst that was found; scripts go by it."""
         result, text = run(Nodes("n3"), "doctor", "-q")
         self.assertEqual(2, result.exit_code)
@@ -356,7 +356,7 @@ class CommandTests(TestCase):
         self.assertNotIn("\nok ", text)
         self.assertIn("problem", text.splitlines()[-1])
 
-    def test_json(self) -> None:
+    def test_json_has_one_finding_per_line(self) -> None:
         """One finding a line, and nothing else."""
         _, text = run(Nodes(), "doctor", is_json=True)
         documents = [json.loads(line) for line in text.splitlines()]
@@ -372,7 +372,7 @@ class CommandTests(TestCase):
 
         self.assertNotIn("\x1b", run(Hostile(), "doctor")[1])
 
-    def test_directories(self) -> None:
+    def test_directories_are_checked_without_a_cluster(self) -> None:
         """No cluster is asked."""
         client = Nodes()
         result, text = run(client, "doctor", "--dir", "/none/such")

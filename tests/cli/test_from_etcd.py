@@ -92,7 +92,7 @@ def test_large_values_are_sent_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     assert [1, 1, 1] == client.sizes
 
 
-def test_users(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_login_works_as_in_etcdctl(monkeypatch: pytest.MonkeyPatch) -> None:
     """The login is that of etcdctl."""
     monkeypatch.setenv("ETCDCTL_USER", "root:a:b")
     copied(monkeypatch, {})
@@ -106,7 +106,7 @@ def test_users(monkeypatch: pytest.MonkeyPatch) -> None:
         (HTTPError("", 404, "", {}, io.BytesIO(b"<html>")), "rejected kv/range: <html>"),  # type: ignore[arg-type]
     ],
 )
-def test_errors(monkeypatch: pytest.MonkeyPatch, error: Exception, shown: str) -> None:
+def test_errors_name_the_cluster(monkeypatch: pytest.MonkeyPatch, error: Exception, shown: str) -> None:
     """They name the other end, because the command talks to two clusters."""
 
     def fail(*arguments: Any, **options: Any) -> None:

@@ -102,7 +102,7 @@ def test_what_is_exported_can_be_imported(pairs: dict[str, bytes]) -> None:
             assert pairs == read_keys(text.encode(), "x", kind), text
 
 
-def test_formulas() -> None:
+def test_spreadsheets_do_not_execute_exported_formulas() -> None:
     """A spreadsheet shows them, and does not execute them."""
     assert "\ufeffkey,value\r\na,'=1+1\r\nb,-1.5\r\nc,'+49\r\n" == write_csv({"a": b"=1+1", "b": b"-1.5", "c": b"+49"})
 
@@ -141,7 +141,7 @@ class StoreDouble:
                 yield pair
 
 
-def test_an_import(tmp_path: Path) -> None:
+def test_import_batches_writes_and_skips_unchanged_keys(tmp_path: Path) -> None:
     """Many keys take few transactions. Keys that have their value already are not written, so that no watcher wakes up."""
     client = StoreDouble(kept=b"1")
     large = "x" * 200_000
@@ -163,7 +163,7 @@ def test_an_import_that_is_refused(tmp_path: Path) -> None:
         assert "cannot be imported: " in result.stderr
 
 
-def test_an_export() -> None:
+def test_export_omits_expiring_keys() -> None:
     """Keys that expire are left out: an imported lock would never be released."""
     client = StoreDouble(**{"a/1": b"x", "a/2": b"\xff", "b": b"y"})
     client.pairs[b"a/lock"] = KeyValue(b"a/lock", b"", 1, 1, 1, 7)

@@ -38,7 +38,7 @@ class LockClient:
         return SimpleNamespace(succeeded=not self.has_changed)
 
 
-def test_who_holds_a_lock() -> None:
+def test_show_reports_the_holder() -> None:
     """The exit code shows whether the lock is held."""
     result, output = run(LockClient(), "lock", "--show", "backup")
     assert (result.exit_code, output) == (0, f"held by {HELD}; 1 waiting\n")
@@ -49,7 +49,7 @@ def test_who_holds_a_lock() -> None:
     assert json.loads(run(LockClient(), "lock", "--show", "backup", is_json=True)[1])["lease"] == 3
 
 
-def test_a_lock_is_only_broken_after_an_agreement() -> None:
+def test_breaking_a_lock_needs_confirmation() -> None:
     """A script has to agree in advance. Nothing happens to the next holder."""
     client = LockClient()
     result, _ = run(client, "lock", "--break", "backup")

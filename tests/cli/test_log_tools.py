@@ -135,7 +135,7 @@ def test_verify_of_an_application(tmp_path: Path, snapshot: tuple[bytes, ...]) -
 
 
 @pytest.mark.parametrize("compact", [False, True])
-def test_replay_shows_the_state_of_then(tmp_path: Path, compact: bool) -> None:
+def test_replay_shows_an_earlier_state(tmp_path: Path, compact: bool) -> None:
     """Exactly the entries up to that one, from the snapshot at or below it."""
     made = Made(tmp_path / "node", snapshot_index=12, compact=compact)
     for index in (12, 13, 20):

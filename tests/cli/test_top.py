@@ -43,7 +43,7 @@ def test_the_sum_of_all_nodes() -> None:
     assert [7.0, 5.0] == [slow["ms"] for slow in found["slowest"]]
 
 
-def test_rows() -> None:
+def test_rows_do_not_control_the_terminal() -> None:
     """Paths are sent by clients, and must not control the terminal."""
     _, out = run(ThreeNodes(), "top", "--count", "1", "--rows", "1")
     assert [

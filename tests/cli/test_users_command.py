@@ -59,7 +59,7 @@ def test_a_user_from_beginning_to_end(file: str) -> None:
 
 
 @pytest.mark.scenario("O11")
-def test_o11_what_it_leaves(file: str) -> None:
+def test_o11_the_file_is_private_and_has_no_secrets(file: str) -> None:
     """A file for its owner alone, without the secrets, which nothing that is printed has either."""
     said = run("add", file, "ada", "--role", "admin", stdin="sesame street\n") + run("list", file)
     token = run("token", file, "ada").strip()
@@ -84,7 +84,7 @@ def test_o11_what_it_leaves(file: str) -> None:
         (("list", "{}.none"), "", "cannot be read"),
     ],
 )
-def test_refusals(file: str, words: tuple[str, ...], stdin: str, reason: str) -> None:
+def test_refusals_leave_the_file_unchanged(file: str, words: tuple[str, ...], stdin: str, reason: str) -> None:
     """One line each, and the file is as it was."""
     run("add", file, "ada", "--role", "admin", stdin="sesame street\n")
     before = Path(file).read_bytes()

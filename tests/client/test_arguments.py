@@ -142,7 +142,7 @@ def test_a_comparison_has_no_truth_value() -> None:
             misuse()
 
 
-def test_what_is_no_comparison_and_no_operation() -> None:
+def test_invalid_comparisons_and_operations_are_refused() -> None:
     """`Compare("a") == 1` names no target, and would be False."""
     cluster = FakeCluster()
     client = client_on(cluster)

@@ -12,7 +12,7 @@ NO_URLS = ("[::1", "http://[::1:80", "http://1]:80", "http://[x]:80", "http://a\
 
 
 class EndpointTests(TestCase):
-    def test_what_is_no_url_is_a_bad_address(self) -> None:
+    def test_an_invalid_url_is_a_bad_address(self) -> None:
         """An invalid URL raises BadAddress with the URL."""
         for text in NO_URLS:
             with self.assertRaises(BadAddress, msg=text) as caught:

@@ -195,7 +195,7 @@ class LockTests(ClientTestCase):
         self.assertEqual(5, len({fence.revision for fence in fences}))
         self.assertEqual(0, self.cluster.store.count())
 
-    def test_who_holds_it(self) -> None:
+    def test_a_lock_describes_its_holder(self) -> None:
         """The holder says who it is, and a client that had to wait says since when it has the lock."""
         first, second = self.locks(2)
         self.assertIsNone(self.done(first.holder()))
@@ -217,7 +217,7 @@ class LockTests(ClientTestCase):
         refused = self.fails(LockTimeout, first.acquire(0))
         self.assertIn("since 1970-01-01 00:01:40 UTC", str(refused))
 
-    def test_a_client_that_does_not_say_who_it_is(self) -> None:
+    def test_a_holder_without_a_description(self) -> None:
         """Those of hraft 0.1 store an empty value, and leaders store what they proclaim."""
         [lock] = self.locks(1)
         old = self.new_client().lock("jobs")

@@ -452,7 +452,7 @@ class HealthTests(EtcdTestCase):
 class ErrorTests(EtcdTestCase):
     """Patroni stops PostgreSQL on most errors, but retries those with code 14."""
 
-    def test_what_may_be_over_in_a_moment(self) -> None:
+    def test_temporary_errors(self) -> None:
         """No leader, a lost write and a timeout have code 14."""
         for error in (NotLeader(None), ProposalDropped("dropped"), OutcomeUnknown("unknown")):
             self.node.at_once = False

@@ -139,7 +139,7 @@ class CallTests(GrpcTestCase):
         self.talk()
         self.assertIn('"%C3%83%C2%A9%25"', self.ends[number]["grpc-message"])
 
-    def test_what_is_no_message(self) -> None:
+    def test_invalid_messages_are_refused(self) -> None:
         """Every kind of damage gives code 13."""
         for data in (b"\0\0\0\0\1\x0b", b"\0\0\0\0\5a", b"\1\0\0\0\1x"):
             number = self.open("KV/Range", **{"grpc-encoding": "gzip"})

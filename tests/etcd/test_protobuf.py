@@ -98,7 +98,7 @@ def test_newer_and_odd_clients() -> None:
     "data",
     ["0a", "0a05", "0a0561", "80", "0b", "08" + "ff" * 11, "0801", "2a01", "f9010000", "12", "0a" + "ff" * 9 + "01"],
 )
-def test_what_is_no_message(data: str) -> None:
+def test_invalid_messages_are_refused(data: str) -> None:
     """Each is refused with the same error, also a field of another type."""
     with pytest.raises(ValueError):
         decode(m.PutRequest, bytes.fromhex(data))

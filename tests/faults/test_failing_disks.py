@@ -45,7 +45,7 @@ def test_killed_in_the_middle_of_a_save(cluster: Cluster) -> None:
 
 
 @pytest.mark.scenario("D1", "L5")
-def test_a_lone_node_answers_nobody_for_what_is_not_durable(cluster: Cluster) -> None:
+def test_a_single_node_acknowledges_only_durable_writes(cluster: Cluster) -> None:
     """With a single node, a write is acknowledged only after its sync, and acknowledged writes are there after a restart."""
     node = cluster.node().start().wait_until_started()
     acknowledged: dict[str, str] = {}

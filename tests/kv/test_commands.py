@@ -71,7 +71,7 @@ NOT_COMMANDS = {
 
 
 class CommandTests(TestCase):
-    def test_the_spelling_of_commands(self) -> None:
+    def test_the_encoding_of_commands(self) -> None:
         """The log is read by people and by jq, and repeated writes are recognised by their spelling, also after an upgrade."""
         spellings: list[tuple[Command, bytes]] = [
             (Set(b"foo", b"bar"), b'{"op":"set","key":"foo","value":"bar"}'),
@@ -127,7 +127,7 @@ class CommandTests(TestCase):
         self.assertEqual(*[getattr(decode_command(line), "line", None) for line in (old, new)])
 
     @given(COMMANDS)
-    def test_any_bytes_come_back(self, command: Command) -> None:
+    def test_any_bytes_survive_a_round_trip(self, command: Command) -> None:
         """Keys and values are bytes, so none may be changed by their way through JSON."""
         self.assertEqual(command, decode_command(encode_command(command)))
 
@@ -138,7 +138,7 @@ class CommandTests(TestCase):
         self.assertNotIn(b"\n", line)
         self.assertIsInstance(json.loads(line.decode()), dict)
 
-    def test_what_is_no_command_is_one_error(self) -> None:
+    def test_invalid_commands_raise_one_error_type(self) -> None:
         """The caller handles one error, not those of a JSON library."""
         for name, line in NOT_COMMANDS.items():
             with self.subTest(name), self.assertRaises(BadCommand):

@@ -112,7 +112,7 @@ class SnapshotTests(TestCase):
         """They lie on disk and are documented: the spelling may not drift."""
         self.assertEqual(WHOLE, list(KeyValueStore().restored(WHOLE).snapshot()))
 
-    def test_users(self) -> None:
+    def test_only_snapshots_with_users_have_the_later_format(self) -> None:
         """Only a snapshot with users has the later format, so that hraft 0.1 can read the others."""
         store = KeyValueStore().restored(WITH_USERS)
         self.assertEqual((WITH_USERS, ["ada", "web"]), (list(store.snapshot()), list(store.users)))

@@ -100,7 +100,7 @@ class StoreTests(TestCase):
                 self.store.apply(2, command)
         self.assertEqual(before, self.store.state_hash())
 
-    def test_the_hash_tells_states_apart(self) -> None:
+    def test_the_hash_distinguishes_states(self) -> None:
         """It is compared between nodes at one index, so it must see values, revisions and versions, not only keys."""
         one, other, third = KeyValueStore(), KeyValueStore(), KeyValueStore()
         one.apply(1, encode_command(Set(b"a", b"1")))

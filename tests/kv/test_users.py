@@ -27,13 +27,13 @@ def user(*rules: Rule, role: str = "write") -> User:
 class KeyTests(TestCase):
     """Rules by prefix."""
 
-    def test_roles(self) -> None:
+    def test_without_rules_the_role_applies_to_all_keys(self) -> None:
         """Without rules the role decides of all keys."""
         for role, may_write in (("read", False), ("write", True), ("admin", True)):
             asked = User("u", role)  # type: ignore[arg-type]
             self.assertEqual((True, may_write), (asked.may("read", b"", TO_THE_LAST), asked.may("write", b"k", None)))
 
-    def test_who_may_write_may_read(self) -> None:
+    def test_write_permission_includes_reading(self) -> None:
         """The reverse is not true, and a rule of a reader never permits writing."""
         asked = user(Rule(b"w/", "write"), Rule(b"r/", "read"))
         self.assertEqual((True, True), (asked.may("read", b"w/1", None), asked.may("write", b"w/1", None)))
@@ -82,7 +82,7 @@ class StoreTests(TestCase):
         result = self.store.apply(index, encode_command(command, FEATURE_LEVEL))
         return result.code if isinstance(result, NotDone) else type(result).__name__.lower()
 
-    def test_from_beginning_to_end(self) -> None:
+    def test_user_lifecycle(self) -> None:
         """Added, changed, and removed. The keys and their revision have nothing to do with it."""
         self.assertEqual("written", self.apply(3, SetUser(User("ada", "admin"))))
         self.assertEqual({"ada": User("ada", "admin", index=3)}, self.store.users)
@@ -109,7 +109,7 @@ class StoreTests(TestCase):
         self.assertIsNot(before, self.store.users)
         self.assertEqual(["ada"], list(self.store.restored(snapshot).users))
 
-    def test_they_come_along_into_a_new_cluster(self) -> None:
+    def test_users_are_carried_into_a_new_cluster(self) -> None:
         """A backup has the users, and so has the cluster that is restored from it."""
         self.apply(3, SetUser(User("ada", "admin")))
         self.store.continue_as_new_cluster(1000)

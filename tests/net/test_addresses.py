@@ -27,7 +27,7 @@ WRITTEN = st.text(st.sampled_from("ab1:[].%=\\ \x00é٣0-/tcpsl"), max_size=30) 
 class AddressTests(TestCase):
     """host:port, :port and [v6]:port."""
 
-    def test_forms(self) -> None:
+    def test_documented_forms_are_parsed(self) -> None:
         """Each documented form reads as what it says."""
         for text, expected in (
             ("localhost:11000", Address("localhost", 11000)),
@@ -130,7 +130,7 @@ class EndpointStringTests(TestCase):
                 parse(text)
         self.assertEqual(Address("tcp.example", 80), parse_target("tcp.example:80"))
 
-    def test_never_advertised(self) -> None:
+    def test_endpoint_strings_are_never_advertised(self) -> None:
         """Other machines cannot dial a file or an endpoint string of ours."""
         with self.assertRaisesRegex(BadAddress, "host:port"):
             parse_advertised("unix:/run/hraft")
@@ -142,7 +142,7 @@ class EndpointStringTests(TestCase):
 @example("tcp:\\")
 @example("é:1")
 @example(":0")
-def test_only_bad_address(text: str) -> None:
+def test_parsing_raises_only_bad_address(text: str) -> None:
     """Any input gives an address or BadAddress, and never another exception."""
     for parse in (parse_address, parse_listening, parse_target, parse_advertised):
         try:

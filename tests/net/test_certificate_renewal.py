@@ -59,7 +59,7 @@ class RenewalTests(SynchronousTestCase):
         ends.flush()
         return found
 
-    def test_new_connections_show_the_new_one(self) -> None:
+    def test_new_connections_use_the_new_certificate(self) -> None:
         """And old ones live on."""
         old, new = (certificates.credentials(made).serial for made in (self.old, self.new))
         before = Ends(self.live.server_context, dialler())
@@ -82,7 +82,7 @@ class RenewalTests(SynchronousTestCase):
         self.assertEqual(certificates.credentials(self.new).serial, self.shown())
         self.assertIn("info HTTPS: using new certificates", self.lines[0])
 
-    def test_files_are_looked_at_seldom(self) -> None:
+    def test_files_are_checked_rarely(self) -> None:
         """The number of connecting clients does not matter."""
         looks = []
         self.patch(self.live, "_stamp_of_files", lambda: looks.append(1) or self.live._stamp)

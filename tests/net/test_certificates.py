@@ -84,7 +84,7 @@ class FileTests(TestCase):
         for files in (CertificateFiles(certificate=self.made.certificate), CertificateFiles(key=self.made.key)):
             self.assertRaisesRegex(CertificateUnusable, "--cert and --key must be used together", load, files, BOTH, NOW)
 
-    def test_anothers_key(self) -> None:
+    def test_the_key_of_another_certificate_is_rejected(self) -> None:
         """The commonest mistake of all."""
         other = certificates.node("elsewhere")
         message = self.refused(self.made.certificate, other.key)
@@ -178,7 +178,7 @@ class HostTests(TestCase):
         for host in ("node2.example", "10.0.0.2", "::2", "wild.example", "a.b.wild.example", "example", "", "b\xfccher"):
             self.assertIn("the certificate is valid for", self.objection(made, host), host)
 
-    def test_it_says_whose_it_is(self) -> None:
+    def test_a_mismatch_names_the_hosts_of_the_certificate(self) -> None:
         """So that the operator sees which of the two is wrong."""
         made = certificates.node("node1.example", "10.0.0.1")
         self.assertEqual("the certificate is valid for node1.example, 10.0.0.1, not for x", self.objection(made, "x"))

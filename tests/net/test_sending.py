@@ -104,7 +104,7 @@ class SendTests(TestCase):
 class LoseAfterTests(TestCase):
     """What was sent to a machine that is no longer there."""
 
-    def test_the_system_is_told(self) -> None:
+    def test_the_timeout_is_set_on_the_socket(self) -> None:
         """In milliseconds; it is the only one who knows what was acknowledged."""
         connection = _Connection()
         with socket.socket() as connection.handle:

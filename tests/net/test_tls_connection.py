@@ -74,7 +74,7 @@ class ResumptionTests(TestCase):
 
 
 class RightTests(TlsTestCase):
-    def test_both_talk(self) -> None:
+    def test_data_flows_in_both_directions(self) -> None:
         """The server proves that it is the dialled host."""
         for made, host in ((certificates.node("localhost"), "localhost"), (certificates.node("10.1.2.3"), "10.1.2.3")):
             ends = self.ends(server(made), dialler(), host)
@@ -108,7 +108,7 @@ class RightTests(TlsTestCase):
         ends.flush()
         self.assertEqual((b"last words", True), (ends.client.received, ends.is_over))
 
-    def test_closing_does_not_wait_for_who_hangs(self) -> None:
+    def test_closing_does_not_wait_for_a_hung_peer(self) -> None:
         """TLS wants a last word from both; a program that has done its work must end all the same."""
         ends = self.ends(server(certificates.node("localhost")), dialler())
         ends.client.transport.loseConnection()  # type: ignore[union-attr]
@@ -152,7 +152,7 @@ class WrongTests(TlsTestCase):
             ends = self.ends(server(certificates.node("localhost")), dialler(), host)
             self.assertEqual(f"the certificate is valid for localhost, not for {host}", self.refused(ends))
 
-    def test_another_authority(self) -> None:
+    def test_an_unknown_authority_is_rejected(self) -> None:
         """A signature counts only if its authority is trusted."""
         ends = self.ends(server(certificates.node("localhost", by="other")), dialler())
         self.assertIn("the certificate was issued by an unknown authority", self.refused(ends))
@@ -160,7 +160,7 @@ class WrongTests(TlsTestCase):
             "the other side does not trust the authority that issued our certificate", explain_error(ends.server.reasons[0])
         )
 
-    def test_an_expired_one(self) -> None:
+    def test_an_expired_certificate_is_rejected(self) -> None:
         """Of who is dialled, and of who dials."""
         ends = self.ends(server(certificates.expired("localhost")), dialler())
         self.assertEqual("the certificate has expired", self.refused(ends))
@@ -200,7 +200,7 @@ class WrongTests(TlsTestCase):
 
 @pytest.mark.scenario("O3", "O18")
 class OtherLanguageTests(TlsTestCase):
-    def test_plain_bytes_where_tls_is_spoken(self) -> None:
+    def test_plain_text_on_a_tls_port(self) -> None:
         """They get an error, in the one way that is safe, and closed at once."""
         ends = self.ends(server(certificates.node("localhost")), None)
         ends.client.say(b"GET / HTTP/1.1\r\n\r\n")
@@ -208,7 +208,7 @@ class OtherLanguageTests(TlsTestCase):
         self.assertEqual((b"use TLS\n", b"", True), (ends.client.received, ends.server.received, ends.is_over))
         self.assertEqual("the received data is not TLS", ends.accepted.objection)
 
-    def test_tls_where_plain_bytes_are_spoken(self) -> None:
+    def test_tls_on_a_plain_text_port(self) -> None:
         """The client receives other data instead of a handshake."""
         ends = Ends(None, dialler())
         self.addCleanup(self.leave, ends)
@@ -236,7 +236,7 @@ class OtherLanguageTests(TlsTestCase):
             if is_client:
                 self.assertIn("TLS", str(self.failureResultOf(ends.connecting, HandshakeFailed).value))
 
-    def test_a_silent_one(self) -> None:
+    def test_a_silent_peer(self) -> None:
         """The same."""
         ends = self.ends(server(certificates.node("localhost")), None)
         ends.flush(TLS_HANDSHAKE_TIMEOUT_SECONDS - 1)

@@ -106,7 +106,7 @@ class RoomTests(TestCase):
         self.assertIsNone(self.write(delete_command("a")).error)
 
     @pytest.mark.scenario("O16")
-    def test_it_clears_itself(self) -> None:
+    def test_disk_alarm_clears_with_a_margin_above_the_reserve(self) -> None:
         """A disk at the bound does not refuse every second write: there must be a quarter more than the reserve."""
         self.has(63)
         self.assertEqual([DISK_FULL], [alarm.kind for alarm in self.service.alarms.active])
@@ -126,7 +126,7 @@ class RoomTests(TestCase):
         self.assertIn("1 MiB of free disk space", failed[0].words)
         self.assertTrue(all(check.is_ok for check in self.service.liveness()), "it need not be killed for that")
 
-    def test_what_frees_room(self) -> None:
+    def test_only_deletes_and_lease_ends_count_as_freeing_space(self) -> None:
         """Deletes and the ends of leases free space; a command that may put a key does not."""
         put, gone = Put(b"a", b"1"), DeleteRange(b"a", b"b")
         for command in (Delete(b"a"), RevokeLease(4), Transaction((), (gone,), ())):
@@ -174,7 +174,7 @@ class ReadyTests(TestCase):
             self.assertEqual(("voter", "writable"), (checks["member"].words, checks["disk"].words))
 
     @pytest.mark.scenario("O17")
-    def test_without_a_quorum_nobody_is_ready(self) -> None:
+    def test_no_node_is_ready_without_a_quorum(self) -> None:
         """Nothing can be written, and no read is certain; but the process lives, and must not be killed for it."""
         self.cluster.run(1.0)
         leader = self.cluster.the_leader()
@@ -198,7 +198,7 @@ class ReadyTests(TestCase):
         self.cluster.run(1.0)
         self.assertLessEqual({"member", "leader", "applied"}, set(self.failed("node9")))
 
-    def test_a_node_that_stops(self) -> None:
+    def test_a_stopping_node_is_not_ready(self) -> None:
         """Load balancers should look elsewhere while the last answers leave; a node that met a failure should be replaced."""
         member = self.cluster.followers()[0]
         stopping: Deferred[None] = member.service.stopService()
@@ -247,7 +247,7 @@ class SharedTests(TestCase):
         self.assertIsNone(self.cluster.wait_for(self.leader.propose(set_command("a", "1"))).error)
 
     @pytest.mark.scenario("O16")
-    def test_it_is_over_when_there_is_room(self) -> None:
+    def test_a_listed_alarm_ends_when_space_is_free(self) -> None:
         """Outdated alarms would make the list unreliable."""
         other = self.cluster.followers()[0].node_id
         self.free_bytes[other] = MIB
@@ -256,7 +256,7 @@ class SharedTests(TestCase):
         self.cluster.run(12.0)
         self.assertEqual([], self.listed())
 
-    def test_who_says_nothing_is_forgotten(self) -> None:
+    def test_alarms_of_an_unresponsive_member_expire(self) -> None:
         """A dead node has no alarm: that it is silent is shown elsewhere. While it lives it is listed, however long that is."""
         other = self.cluster.followers()[0]
         self.free_bytes[other.node_id] = MIB
@@ -266,7 +266,7 @@ class SharedTests(TestCase):
         self.cluster.run(35.0)
         self.assertEqual([], self.listed())
 
-    def test_a_follower_is_told_how_far_the_others_are(self) -> None:
+    def test_a_follower_receives_the_progress_of_other_members(self) -> None:
         """The dashboard shows it. The report expires soon, and when the leader changes."""
         follower = self.cluster.followers()[0].service
         self.assertEqual({}, dict(follower.member_views()))
@@ -298,7 +298,7 @@ class SharedTests(TestCase):
         self.cluster.run(0.5)
         self.assertEqual(3, len(follower.service.member_views()))
 
-    def test_answers_that_do_not_read(self) -> None:
+    def test_malformed_status_responses(self) -> None:
         """Are of a later release's making, and no defect."""
         follower = self.cluster.followers()[0]
         follower.transport.call = lambda to, request: succeed(ClusterView(b'{"members":1}'))  # type: ignore[method-assign]

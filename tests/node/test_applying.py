@@ -91,7 +91,7 @@ class ApplyingTests(SynchronousTestCase):
         return machine
 
     @pytest.mark.scenario("L19")
-    def test_in_order_and_answered(self) -> None:
+    def test_entries_are_applied_in_order_and_return_results(self) -> None:
         """Who proposed an entry gets the state machine's own answer to it; entries that are no commands are not for it."""
         waiting = Outcome(self.proposals.wait(EntryId(1, 2), 0.0))
         configuration = Configuration(voters={"node0": "node0:1"})
@@ -101,14 +101,14 @@ class ApplyingTests(SynchronousTestCase):
         self.assertEqual(Applied(2, "did 2"), waiting.value)
         self.assertEqual((EntryId(1, 5), configuration), (self.applying.applied_id, self.applying.configuration))
 
-    def test_a_turn_has_an_end(self) -> None:
+    def test_entries_per_turn_are_limited(self) -> None:
         """A long log to apply must not keep heartbeats from leaving."""
         self.applying.committed(commands(1, APPLY_TURN_ENTRIES_COUNT + 1))
         self.assertEqual(APPLY_TURN_ENTRIES_COUNT, len(self.tape.applied))
         self.clock.advance(0.0)
         self.assertEqual(APPLY_TURN_ENTRIES_COUNT + 1, len(self.tape.applied))
 
-    def test_a_turn_has_an_end_in_time_too(self) -> None:
+    def test_time_per_turn_is_limited(self) -> None:
         """Entries may be large, and the answers to clients take longer than the entries."""
         self.tape.seconds_each = APPLY_TURN_SECONDS / 10
         self.applying.committed(commands(1, 200))

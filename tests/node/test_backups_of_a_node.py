@@ -33,7 +33,7 @@ def hash_of(member: Member) -> str:
 
 
 class BackupTests(SynchronousTestCase):
-    def test_of_any_node(self) -> None:
+    def test_any_node_backs_up_a_consistent_state(self) -> None:
         """Its index and members match its state, despite concurrent writes."""
         cluster = Cluster().bootstrap(3)
         cluster.write_many(50)
@@ -51,7 +51,7 @@ class BackupTests(SynchronousTestCase):
             self.assertEqual(("c1", configuration), (layout.cluster_id, layout.snapshot.configuration))
             cluster.settle()
 
-    def test_not_while_it_stops(self) -> None:
+    def test_a_stopping_node_refuses_backups(self) -> None:
         """A node that is closing its log has nothing to say for."""
         cluster = Cluster().bootstrap(1)
         [member] = cluster.members.values()

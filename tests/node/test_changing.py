@@ -70,7 +70,7 @@ class ChangingTests(SynchronousTestCase):
         self.assertEqual("node0", self.cluster.the_leader().node_id)
         self.assertIsNone(self.change(Change.REMOVE, "node2").error)
 
-    def test_strangers(self) -> None:
+    def test_unknown_members_are_named_in_the_error(self) -> None:
         """Who is no member is named."""
         self.assertIn("'x' is not a member", self.refusal(self.change(Change.REMOVE, "x")))
         self.assertIn("'x' is not a learner", self.refusal(self.change(Change.PROMOTE, "x")))
@@ -78,7 +78,7 @@ class ChangingTests(SynchronousTestCase):
         outcome = Outcome(self.node0.transport.receive_request("node1", ForwardChange("praise", "node1")))
         self.assertIn("unknown membership change 'praise'", self.refusal(outcome))
 
-    def test_down_to_one(self) -> None:
+    def test_the_last_member_cannot_be_removed(self) -> None:
         """And not further."""
         self.assertIsNone(self.change(Change.REMOVE, "node1", self.node2).error)
         self.assertIsNone(self.change(Change.REMOVE, "node0", self.node2).error)
@@ -113,7 +113,7 @@ class ChangingTests(SynchronousTestCase):
         self.assertIn("'node3' has not caught up: it lacks ", self.refusal(self.change(Change.PROMOTE, "node3")))
         self.assertEqual(3, len(self.voters()))
 
-    def test_transfer(self) -> None:
+    def test_leadership_can_be_transferred(self) -> None:
         """The target is a named member, the best member, or the current leader."""
         self.assertEqual("node2", self.change(Change.TRANSFER, "node2").value.node_id)
         self.assertEqual("node2", self.cluster.the_leader().node_id)
@@ -138,7 +138,7 @@ class ChangingTests(SynchronousTestCase):
         self.assertIsNone(self.change(Change.REMOVE, "node2", self.node0).error)
         self.assertEqual(["node0", "node1"], self.voters())
 
-    def test_without_a_leader(self) -> None:
+    def test_changes_fail_in_time_without_a_leader(self) -> None:
         """In bounded time."""
         self.node0.crash()
         self.node2.crash()
@@ -146,7 +146,7 @@ class ChangingTests(SynchronousTestCase):
         self.assertIsInstance(outcome.error, (NotLeader, PeerUnreachable))
 
     @pytest.mark.scenario("M13")
-    def test_a_removed_id_is_refused_before_anybody_is_dialled(self) -> None:
+    def test_a_removed_id_is_refused_before_dialling(self) -> None:
         """Its old node may be gone, and that is not the reason."""
         self.change(Change.REMOVE, "node2")
         self.node2.crash()

@@ -62,7 +62,7 @@ class WriteTests(ThreeNodes):
         self.assertEqual(Written(1, 0), missing.value.result)
 
     @pytest.mark.scenario("L24")
-    def test_nothing_is_taken_in_while_applying_is_behind(self) -> None:
+    def test_writes_are_refused_while_applying_lags(self) -> None:
         """A leader asks before it proposes, or what waits to be applied would grow for ever."""
         last_index = self.leader.service.status().last.index
         self.patch(limits, "APPLY_LAG_ENTRIES_COUNT", 0)
@@ -102,7 +102,7 @@ class WriteTests(ThreeNodes):
         outcome = self.cluster.wait_for(self.follower.service.submit(set_command("a", "1")), limits.PROPOSE_TIMEOUT_SECONDS)
         self.assertIsInstance(outcome.error, ProposalDropped)
 
-    def test_what_is_no_command_is_refused(self) -> None:
+    def test_an_invalid_command_is_refused(self) -> None:
         """It would be spliced into the log as it is, and no node could read that log again."""
         for command in (b"", b"{", b'{"a":1}\n{"b":2}', b'"' + b"x" * limits.ENTRY_BYTES + b'"', b'{"a":NaN}', b'"\xff"'):
             for send in (self.leader.service.propose, self.follower.service.submit):
@@ -196,7 +196,7 @@ class FailOverTests(ThreeNodes):
         self.assertEqual(("1", "2", None), (self.leader.get("a"), self.leader.get("b"), self.leader.get("lost")))
         self.assertEqual(1, len(self.cluster.states()))
 
-    def test_killed_and_restarted(self) -> None:
+    def test_acknowledged_writes_survive_killing_all_nodes(self) -> None:
         """What was acknowledged is on two disks at least, so it outlives the death of all three."""
         self.assertIsNone(self.cluster.write("a", "1").error)
         for member in list(self.cluster.members.values()):
@@ -298,7 +298,7 @@ class ReadTests(ThreeNodes):
         noop_index = new.service.status().last.index
         self.assertEqual((noop_index, "1"), (read.value, new.get("a")))
 
-    def test_reads_of_one_turn_share_a_question(self) -> None:
+    def test_reads_of_one_turn_share_a_read_index_request(self) -> None:
         """A follower asks the leader once for all of them."""
         asked = []
         call = self.follower.transport.call

@@ -59,14 +59,14 @@ class ComparingTests(TestCase):
         return alarm
 
     @pytest.mark.scenario("O14")
-    def test_equal_states(self) -> None:
+    def test_equal_states_raise_no_alarm(self) -> None:
         """The check is repeated, also in an idle cluster."""
         self.cluster.run(21.0)
         self.assertGreaterEqual(compared_count(self.cluster.the_leader()), 3)
         self.assertEqual([None] * 3, self.alarms())
 
     @pytest.mark.scenario("O14")
-    def test_a_member_that_differs(self) -> None:
+    def test_a_differing_member_is_reported_on_all_nodes(self) -> None:
         """All nodes report the member, the entry and the hashes. Only that member is not ready."""
         other = self.cluster.followers()[0]
         spoil(other)
@@ -79,13 +79,13 @@ class ComparingTests(TestCase):
             failed = [check.name for check in member.service.readiness() if not check.is_ok]
             self.assertEqual(["state"] if member is other else [], failed)
 
-    def test_a_leader_that_differs(self) -> None:
+    def test_a_differing_leader_is_detected(self) -> None:
         """It asks, and is found all the same."""
         leader = self.cluster.the_leader()
         spoil(leader)
         self.assertEqual((leader.node_id,), self.until_all_know().members)
 
-    def test_it_is_over_by_itself(self) -> None:
+    def test_alarm_clears_when_states_are_equal_again(self) -> None:
         """When the states are equal again, as after a restart from good files: on every node."""
         other = self.cluster.followers()[0]
         spoil(other)
@@ -96,7 +96,7 @@ class ComparingTests(TestCase):
         other.start()
         self.cluster.run_until(lambda: not any(self.alarms()), "it is over")
 
-    def test_the_next_leader_finds_it_again(self) -> None:
+    def test_the_next_leader_raises_the_alarm_again(self) -> None:
         """What a leader knew is not lost with it."""
         other = self.cluster.followers()[0]
         spoil(other)
@@ -109,7 +109,7 @@ class ComparingTests(TestCase):
         self.assertIsNone(alarm_of(leader), "its memory was new")
         self.assertEqual(other.node_id in self.until_all_know().members, True)
 
-    def test_it_is_forgotten_when_no_leader_says_it(self) -> None:
+    def test_alarm_expires_unless_a_leader_repeats_it(self) -> None:
         """Otherwise the alarm would never end under a leader that does not compare states."""
         spoil(self.cluster.followers()[0])
         self.until_all_know()
@@ -123,7 +123,7 @@ class ComparingTests(TestCase):
             self.cluster.run(12.0)
             self.assertEqual([None] * 3, self.alarms())
 
-    def test_it_stands_while_a_leader_says_it(self) -> None:
+    def test_alarm_stays_while_a_leader_repeats_it(self) -> None:
         """However long that is."""
         spoil(self.cluster.followers()[0])
         self.until_all_know()
@@ -141,7 +141,7 @@ class ComparingTests(TestCase):
         self.assertGreater(compared_count(self.cluster.the_leader()), before)
         self.assertEqual([None] * 3, self.alarms())
 
-    def test_under_writes(self) -> None:
+    def test_concurrent_writes_raise_no_alarm(self) -> None:
         """Each takes the hash at exactly the entry in question, however many follow it at once."""
         outcomes: list[Outcome] = []
         before = compared_count(self.cluster.the_leader())
@@ -152,7 +152,7 @@ class ComparingTests(TestCase):
         self.assertEqual([None] * 3, self.alarms())
         self.assertTrue(all(outcome.error is None for outcome in outcomes))
 
-    def test_who_cannot_answer_is_passed_over(self) -> None:
+    def test_members_without_the_check_are_skipped(self) -> None:
         """A node of an earlier release does not know the question; the others are compared without it."""
         leader, other = self.cluster.the_leader(), self.cluster.followers()[0]
         call = leader.transport.call
@@ -188,7 +188,7 @@ class ComparingTests(TestCase):
         self.cluster.run(21.0)
         self.assertEqual([None] * 3, self.alarms())
 
-    def test_a_verdict_that_does_not_read(self) -> None:
+    def test_a_malformed_verdict(self) -> None:
         """It is of a later release's making, and changes nothing."""
         other = self.cluster.followers()[0]
         running = other.service._runtime
@@ -199,7 +199,7 @@ class ComparingTests(TestCase):
 
 
 class TwoMembersTests(TestCase):
-    def test_a_difference_of_two(self) -> None:
+    def test_both_of_two_differing_members_are_reported(self) -> None:
         """Without a majority, the correct state is unknown."""
         cluster = Cluster(seed=8, precautions=CHECKED).bootstrap(2)
         cluster.write("a", "1")

@@ -59,7 +59,7 @@ def test_a_lease_ends_before_a_voter_may_elect_another_leader(timeout_ticks: int
 
 
 @pytest.mark.scenario("R11")
-def test_a_lease_lasts_as_long_as_it_says() -> None:
+def test_a_lease_lasts_for_its_stated_duration() -> None:
     """The leader answers by itself until `lease_seconds` after its last confirmed heartbeat was sent, and not a moment longer."""
     cluster = Cluster().bootstrap(3)
     leader = cluster.the_leader()

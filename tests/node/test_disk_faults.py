@@ -98,7 +98,7 @@ class FullTests(DiskFaults):
     """No room: nothing is acknowledged, nothing is lost, and it is over when there is room."""
 
     @pytest.mark.scenario("D3")
-    def test_on_the_leader(self) -> None:
+    def test_a_leader_with_a_full_disk_steps_down(self) -> None:
         """It says why, loses its office since it cannot save, serves again when it can; the others carry on."""
         lines: list[LogEvent] = []
         globalLogPublisher.addObserver(lines.append)
@@ -121,7 +121,7 @@ class FullTests(DiskFaults):
         self.assertEqual(2, len(said), said)
 
     @pytest.mark.scenario("D3")
-    def test_on_the_only_node(self) -> None:
+    def test_a_single_node_commits_when_space_is_free(self) -> None:
         """No other node can commit, so the write is neither applied nor acknowledged until there is space."""
         cluster = Cluster().bootstrap(1)
         node0 = cluster.the_leader()
@@ -137,7 +137,7 @@ class FullTests(DiskFaults):
         self.assertIsNone(cluster.write("b", "2").error)
 
     @pytest.mark.scenario("D3")
-    def test_on_a_follower(self) -> None:
+    def test_a_follower_with_a_full_disk_acknowledges_nothing(self) -> None:
         """It acknowledges nothing, the quorum of the others does; later it catches up."""
         repair = self.break_save(self.follower, StorageFull("no space left on device"))
         match_index = self.match_index()
@@ -157,7 +157,7 @@ class FailedTests(DiskFaults):
     """What is on the disk is unknown: nothing may be promised any more."""
 
     @pytest.mark.scenario("D1")
-    def test_a_leader_halts_without_a_word(self) -> None:
+    def test_a_leader_halts_without_sending_anything(self) -> None:
         """No reply to the client, no message to a peer, no further save; the process is asked to exit."""
         self.break_save(self.leader, StorageFailed("fdatasync: EIO"))
         outcome = Outcome(self.leader.service.propose(set_command("a", "1")))
@@ -227,7 +227,7 @@ class HungTests(DiskFaults):
     """The disk does not answer."""
 
     @pytest.mark.scenario("D15")
-    def test_a_leader_loses_its_office(self) -> None:
+    def test_a_leader_with_a_hung_disk_steps_down(self) -> None:
         """Heartbeats would go on for ever, and nothing would be committed: so it steps down, and its clients hear of it."""
         self.leader.writer.hang()
         began = self.cluster.clock.seconds()
@@ -265,7 +265,7 @@ class HungTests(DiskFaults):
             self.assertEqual((term, True), (leader.service.status().term, all(write.is_over for write in writes)))
 
     @pytest.mark.scenario("D17")
-    def test_a_follower_delays_nobody(self) -> None:
+    def test_a_hung_follower_does_not_delay_writes(self) -> None:
         """A quorum of fast disks is fast."""
         self.follower.writer.hang()
         began = self.cluster.clock.seconds()

@@ -8,7 +8,7 @@ from hraft.node.events import EventLog
 from hraft.raft.types import Configuration, Role
 
 
-def test_an_election() -> None:
+def test_an_election_logs_only_the_lost_and_the_new_leader() -> None:
     """A node reports that it has lost the leader and which one is new, but not each step between them."""
     events = EventLog("n0")
     with capturedLogs() as lines:

@@ -53,13 +53,13 @@ class JoiningTests(SynchronousTestCase):
         self.assertEqual(JoinOutcome("voter"), self.finished(outcome).value)
         self.assertEqual(["node0", "node1", "node2"], self.voters())
 
-    def test_through_a_follower(self) -> None:
+    def test_a_follower_forwards_a_join(self) -> None:
         """A joining node does not need the address of the leader."""
         outcome = self.finished(self.cluster.join(self.newcomer(), by=self.node1))
         self.assertEqual(JoinOutcome("voter"), outcome.value)
 
     @pytest.mark.scenario("C6")
-    def test_not_passed_on_twice(self) -> None:
+    def test_a_join_is_not_forwarded_twice(self) -> None:
         """A follower that is asked by a peer says so, and the peer asks again where it should."""
         request = ForwardJoin("node2", self.newcomer().address, True)
         outcome = Outcome(self.node1.transport.receive_request("node0", request))
@@ -81,7 +81,7 @@ class JoiningTests(SynchronousTestCase):
         self.cluster.run_until(lambda: len(self.voters()) == 3, "promoted")
 
     @pytest.mark.scenario("M20")
-    def test_joining_twice(self) -> None:
+    def test_joining_is_idempotent(self) -> None:
         """At once, side by side, and again after it is done: the same answer, one configuration."""
         newcomer = self.newcomer()
         outcomes = [self.cluster.join(newcomer), self.cluster.join(newcomer, by=self.node1)]
@@ -91,7 +91,7 @@ class JoiningTests(SynchronousTestCase):
         self.assertEqual(JoinOutcome("voter"), again.value)
         self.assertEqual(last_index, self.cluster.the_leader().service.status().last.index)
 
-    def test_several_at_once(self) -> None:
+    def test_concurrent_joins_wait_for_each_other(self) -> None:
         """Raft allows one change at a time. The second join waits and is not refused."""
         outcomes = [self.cluster.join(self.newcomer(f"node{number}")) for number in (2, 3, 4)]
         self.assertEqual([JoinOutcome("voter")] * 3, [self.finished(outcome).value for outcome in outcomes])
@@ -131,7 +131,7 @@ class JoiningTests(SynchronousTestCase):
         self.assertEqual(JoinOutcome("voter"), self.finished(self.cluster.join(node2, empty_log=False)).value)
 
     @pytest.mark.scenario("M8")
-    def test_nobody_answers_at_the_address(self) -> None:
+    def test_an_unreachable_address_is_refused(self) -> None:
         """A mistyped address costs nothing but an error."""
         outcome = self.finished(Outcome(self.node0.service.join("node2", "nowhere:12000", True)))
         self.assertIsInstance(outcome.error, PeerUnreachable)
@@ -139,7 +139,7 @@ class JoiningTests(SynchronousTestCase):
         self.assertIsNone(self.cluster.write("a", "1").error)
 
     @pytest.mark.scenario("M13", "M14")
-    def test_somebody_else_answers(self) -> None:
+    def test_the_address_of_another_node_is_refused(self) -> None:
         """The address of another member, or of this leader itself, or of a node with another id."""
         self.newcomer("node7")
         for address in (self.node0.address, self.node1.address, "node7:12000"):
@@ -156,14 +156,14 @@ class JoiningTests(SynchronousTestCase):
         self.assertIsInstance(outcome.error, WrongPeer)
 
     @pytest.mark.scenario("M15")
-    def test_whoever_answers_is_looked_at(self) -> None:
+    def test_the_leader_checks_the_identity_of_the_dialled_node(self) -> None:
         """The transport refuses strangers, and the leader does not rely on it."""
         found = PeerIdentity("c2", "node2", "node2:11000")
         self.node0.transport.dial_back = lambda address: succeed(found)  # type: ignore[method-assign]
         outcome = self.finished(Outcome(self.node0.service.join("node2", "node2:12000", True)))
         self.assertIsInstance(outcome.error, WrongPeer)
 
-    def test_not_before_it_is_committed(self) -> None:
+    def test_a_join_is_not_confirmed_before_it_is_committed(self) -> None:
         """A voter of a configuration that is only appended may turn out never to have been one."""
         newcomer = self.newcomer()
         self.cluster.join(newcomer)
@@ -198,7 +198,7 @@ class JoiningTests(SynchronousTestCase):
         self.cluster.settle()
         self.assertEqual("elsewhere:12000", self.node1.service.status().configuration.voters["node2"])
 
-    def test_what_cannot_be_an_id_or_an_address(self) -> None:
+    def test_invalid_ids_and_addresses_are_refused(self) -> None:
         """They are refused with a reason, before dialling."""
         wrong_ids = [(node_id, "a:1") for node_id in ("", "x" * 257, "a\nb")]
         wrong_addresses = [("a", address) for address in ("", "nohost", ":1", "a b:1", "a:" + "1" * 600)]

@@ -128,7 +128,7 @@ class LoopTests(SynchronousTestCase):
         self.assertEqual(["step"], self.story)
         self.assertEqual(["ready"], self.turn())
 
-    def test_order_inside(self) -> None:
+    def test_a_turn_sends_then_saves_then_serves_reads(self) -> None:
         """What others are to write leaves first, then this node's own disk begins; the reads come last."""
         save, reads = Save(1, HardState(1)), (ReadReady(1, 1),)
         self.node.readys = [Ready(save, (MESSAGE,), None, (NOOP,), reads)]
@@ -223,7 +223,7 @@ class LoopTests(SynchronousTestCase):
         self.loop.receive([MESSAGE] * 2)
         self.assertEqual(["step"], self.story)
 
-    def test_stopped(self) -> None:
+    def test_a_stopped_loop_does_nothing(self) -> None:
         """Nothing goes in, nothing comes out, no timer is left."""
         self.loop.start()
         self.loop.stop()

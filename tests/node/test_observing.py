@@ -32,7 +32,7 @@ class Looking:
 class ObservingTests(SynchronousTestCase):
     """An observer that reads at each notification misses nothing."""
 
-    def test_told_of_what_was_applied(self) -> None:
+    def test_observers_are_notified_of_applied_entries(self) -> None:
         """On every node, and when it can be read."""
         cluster = Cluster().bootstrap(3)
         looking = [Looking(member) for member in cluster.members.values()]
@@ -41,7 +41,7 @@ class ObservingTests(SynchronousTestCase):
         for each in looking:
             self.assertEqual((20, 20, sorted(each.revisions)), (each.revision, each.revisions[-1], each.revisions))
 
-    def test_told_of_reigns(self) -> None:
+    def test_observers_are_notified_of_leadership_changes(self) -> None:
         """When one begins and when it ends, for what only a leader may do; and at once of the one that has begun already."""
         cluster = Cluster().bootstrap(3)
         old, (new, _) = cluster.the_leader(), cluster.followers()
@@ -54,7 +54,7 @@ class ObservingTests(SynchronousTestCase):
         self.assertEqual([term, None], looking[0].terms)
         self.assertEqual([leader.service.status().term] if leader is new else [], looking[1].terms)
 
-    def test_a_reign_begins_with_the_first_entry_of_its_own(self) -> None:
+    def test_leadership_begins_with_the_first_entry_of_the_term(self) -> None:
         """Before it is applied, what earlier leaders acknowledged may be missing here."""
         cluster = Cluster().bootstrap(3)
         old, (first, second) = cluster.the_leader(), cluster.followers()
@@ -68,7 +68,7 @@ class ObservingTests(SynchronousTestCase):
         self.assertIs(new, cluster.the_leader())
         self.assertEqual([[], []], [each.terms for each in looking])
 
-    def test_told_of_a_snapshot(self) -> None:
+    def test_observers_are_notified_of_a_restored_snapshot(self) -> None:
         """A follower was cut off for so long that its state machine is replaced; it must not look at the old one."""
         cluster = Cluster(snapshot_policy=SnapshotPolicy(entries_count=10, kept_entries_count=1)).bootstrap(3)
         late = cluster.followers()[0]

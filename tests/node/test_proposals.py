@@ -48,13 +48,13 @@ class ProposalsTests(SynchronousTestCase):
         self.assertEqual(Applied(5, "five"), committed.value)
         self.assertEqual([1, 1, 1], [outcome.count for outcome in (committed, open_one, open_two)])
 
-    def test_swallowed_by_a_snapshot(self) -> None:
+    def test_an_entry_covered_by_a_snapshot_has_an_unknown_outcome(self) -> None:
         """A snapshot does not say which entries it is made of."""
         waiting = self.wait(1, 5)
         self.proposals.fail_until(5, "a snapshot")
         self.assertIsInstance(waiting.error, OutcomeUnknown)
 
-    def test_time_is_over(self) -> None:
+    def test_a_proposal_times_out(self) -> None:
         """One sweep ends all whose deadline has passed and no other."""
         early, late = self.wait(1, 5, now=0.0), self.wait(1, 6, now=1.0)
         self.proposals.expire(10.5)

@@ -26,7 +26,7 @@ class RemovalTests(SynchronousTestCase):
         return index
 
     @pytest.mark.scenario("M12")
-    def test_a_removed_node_is_told_and_serves_nobody(self) -> None:
+    def test_a_removed_node_is_notified_and_refuses_requests(self) -> None:
         """Not even what it has: that grows old without a sign. Writes, reads and changes say why, and at which entry."""
         waiting = Outcome(self.node2.service.propose(set_command("a", "1")))
         index = self.remove("node2")
@@ -48,7 +48,7 @@ class RemovalTests(SynchronousTestCase):
         self.assertIsNone(self.cluster.write("b", "2").error)
 
     @pytest.mark.scenario("M11", "M12")
-    def test_it_seeks_no_election_any_more(self) -> None:
+    def test_a_removed_node_starts_no_elections(self) -> None:
         """A removed node that was not notified would ask for votes for ever."""
         self.remove("node2")
         self.cluster.run_until(lambda: self.node2.service.removal is not None, "it is told", 5.0)
@@ -60,7 +60,7 @@ class RemovalTests(SynchronousTestCase):
         self.assertNotIn("node2", asked)
 
     @pytest.mark.scenario("M12")
-    def test_it_was_down_meanwhile(self) -> None:
+    def test_a_node_removed_while_down_is_notified_on_return(self) -> None:
         """It is notified when it contacts a member."""
         self.node2.crash()
         self.remove("node2")
@@ -68,7 +68,7 @@ class RemovalTests(SynchronousTestCase):
         self.cluster.run_until(lambda: self.node2.service.removal is not None, "it is told", 5.0)
 
     @pytest.mark.scenario("M12")
-    def test_it_was_removed_in_an_earlier_life(self) -> None:
+    def test_a_removal_survives_a_restart(self) -> None:
         """The removal is stored, so no other node has to repeat it."""
         self.node2.crash()
         self.node2.start(removed_index=17)
@@ -78,7 +78,7 @@ class RemovalTests(SynchronousTestCase):
         self.assertIsNone(self.cluster.wait_for(self.node2.service.stopService()).error)
 
     @pytest.mark.scenario("M10", "M12")
-    def test_the_leader_that_was_removed_knows_it_by_itself(self) -> None:
+    def test_a_removed_leader_detects_its_own_removal(self) -> None:
         """And the owner of its directory is called once."""
         told: list[int] = []
         self.node0.service._when_removed = told.append
@@ -88,7 +88,7 @@ class RemovalTests(SynchronousTestCase):
         self.assertEqual([index], told)
 
     @pytest.mark.scenario("M3", "M12")
-    def test_not_by_what_may_be_rolled_back(self) -> None:
+    def test_an_uncommitted_removal_has_no_effect(self) -> None:
         """A removal that only a leader without a majority has in its log has no effect."""
         self.cluster.network.isolate("node0", self.cluster.members)
         self.node0.service._runtime.node.remove("node2")  # type: ignore[union-attr]
@@ -118,7 +118,7 @@ class ReapingTests(SynchronousTestCase):
         patient.run(200.0)
         self.assertEqual(3, len(self.voters(patient)))
 
-    def test_one_at_a_time(self) -> None:
+    def test_silent_members_are_removed_one_at_a_time(self) -> None:
         """Two of five: after the first is gone, three of four carry the second."""
         cluster = self.reaping(5)
         for node_id in ("node3", "node4"):
@@ -126,7 +126,7 @@ class ReapingTests(SynchronousTestCase):
         cluster.run(25.0)
         self.assertEqual(["node0", "node1", "node2"], self.voters(cluster))
 
-    def test_a_new_leader_counts_anew(self) -> None:
+    def test_a_new_leader_restarts_the_timeout(self) -> None:
         """It has no record of how long a member was unresponsive before."""
         cluster = self.reaping(4)
         cluster.members["node3"].crash()
@@ -138,7 +138,7 @@ class ReapingTests(SynchronousTestCase):
         cluster.run(8.0)
         self.assertEqual(3, len(self.voters(cluster)))
 
-    def test_a_leader_that_stood_still_takes_nobody_for_dead(self) -> None:
+    def test_a_paused_leader_removes_no_members(self) -> None:
         """It could not receive messages while it was paused, so that time does not count."""
         cluster = self.reaping(3)
         cluster.members["node2"].crash()

@@ -51,13 +51,13 @@ class SavesTests(SynchronousTestCase):
         self.clock.advance(0.0)
         return saves
 
-    def test_durable(self) -> None:
+    def test_a_durable_save_is_reported_once(self) -> None:
         """The loop hears of it once."""
         saves = self.start()
         self.assertEqual(([SAVE], None), (self.saved, saves.in_flight))
 
     @pytest.mark.scenario("D3")
-    def test_no_room_is_tried_again(self) -> None:
+    def test_a_save_is_retried_on_a_full_disk(self) -> None:
         """No room leaves nothing on disk, so the very same save may be repeated; meanwhile nothing counts as saved."""
         saves = self.start(StorageFull("no space left"), StorageFull("no space left"))
         self.assertIn("no space left", str(saves.full_reason))
@@ -77,7 +77,7 @@ class SavesTests(SynchronousTestCase):
             self.clock.pump([1.0] * 5)
             self.assertEqual(([SAVE], [], 1), (self.storage.tried, self.saved, len(self.halted)))
 
-    def test_what_the_operator_reads(self) -> None:
+    def test_a_failure_is_described_in_one_sentence(self) -> None:
         """One sentence that says what failed, once; for what is not hraft's own, its type as well."""
         self.start(StorageFailed("/data/log: fdatasync failed: EIO; the data on disk is unknown"))
         self.assertEqual(["a save failed: /data/log: fdatasync failed: EIO; the data on disk is unknown"], self.halted)

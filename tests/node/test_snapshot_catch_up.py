@@ -165,7 +165,7 @@ class SendingTests(Snapshots):
         self.assertEqual(opened, closed)
 
     @pytest.mark.scenario("S10")
-    def test_catch_up(self) -> None:
+    def test_a_follower_catches_up_in_bounded_chunks(self) -> None:
         """In many chunks, none of them larger than it may be, at most one on its way."""
         self.leave_behind()
         sizes: list[int] = []
@@ -200,7 +200,7 @@ class SendingTests(Snapshots):
         self.assertEqual(1, len(begun))
 
     @pytest.mark.scenario("S8")
-    def test_a_bad_network(self) -> None:
+    def test_a_snapshot_arrives_intact_over_a_bad_network(self) -> None:
         """Chunks and answers are lost, copied and reordered; the file that arrives is the file that was sent."""
         self.leave_behind()
         self.cluster.network.faults = Faults(loss_chance=0.15, duplicate_chance=0.3, delay_seconds=(0.001, 0.05))
@@ -209,7 +209,7 @@ class SendingTests(Snapshots):
         self.cluster.network.faults = Faults()
         self.all_agree()
 
-    def test_the_last_word_is_lost(self) -> None:
+    def test_the_last_acknowledgement_is_lost(self) -> None:
         """The follower has installed the snapshot, and its node's answer never comes: the leader asks until it does."""
         self.leave_behind()
         self.cluster.network.lets_pass = losing(InstallSnapshotResponse, 0.8, Random(3))
@@ -340,7 +340,7 @@ class SendingTests(Snapshots):
         self.leader.storage.open_snapshot = opener
         self.all_agree()
 
-    def test_damaged_on_the_way(self) -> None:
+    def test_a_damaged_snapshot_is_refused_and_sent_again(self) -> None:
         """A file that does not verify is refused and sent again; it never becomes visible."""
         self.leave_behind()
         damaged: list[int] = []
@@ -478,7 +478,7 @@ class OvertakenTests(Snapshots):
     """Our own snapshot and a received one at the same time."""
 
     @pytest.mark.scenario("S15")
-    def test_our_own_is_let_go(self) -> None:
+    def test_an_overtaken_local_snapshot_is_discarded(self) -> None:
         """A snapshot of our own that is still being written counts for nothing when a received one went past it."""
         self.late.background.hang()
         self.cluster.write_many(25)

@@ -85,7 +85,7 @@ class ReceivingTests(SynchronousTestCase):
             self.clock.advance(0.0)
         return [response.next_offset for _, response in self.sent]
 
-    def test_in_order(self) -> None:
+    def test_a_snapshot_is_reported_when_it_is_complete(self) -> None:
         """The node hears of it when the file is whole, and not before."""
         self.assertEqual([4, 8], self.take(chunk(0, b"0123"), chunk(4, b"4567")))
         self.assertEqual([], self.arrived)
@@ -102,7 +102,7 @@ class ReceivingTests(SynchronousTestCase):
         self.assertEqual([3], sent_counts)
 
     @pytest.mark.scenario("S8")
-    def test_twice_or_too_early(self) -> None:
+    def test_duplicate_and_early_chunks_are_not_written(self) -> None:
         """Each is answered with what is wanted, and nothing is written twice."""
         self.assertEqual([4, 4, 4], self.take(chunk(0, b"0123"), chunk(0, b"0123"), chunk(8, b"89")))
         self.assertEqual([0], self.take(chunk(4, b"4567", index=6)))
@@ -110,7 +110,7 @@ class ReceivingTests(SynchronousTestCase):
         self.assertEqual(FILE, self.writers[0].data)
 
     @pytest.mark.scenario("S8")
-    def test_old_terms_and_other_nodes_are_not_heard(self) -> None:
+    def test_old_terms_and_other_nodes_are_ignored(self) -> None:
         """A deposed leader's chunks may still be on their way, and a node that does not lead has nothing to send."""
         self.assertEqual([], self.take(chunk(0, b"0123", term=2)))
         self.assertEqual([], self.take(chunk(0, b"0123"), sender="node2"))
@@ -124,7 +124,7 @@ class ReceivingTests(SynchronousTestCase):
         self.assertEqual([0, 4], self.take(chunk(4, b"4567", term=4), chunk(0, b"0123", term=4), sender="node2"))
         self.assertEqual([True, False], [writer.is_aborted for writer in self.writers])
 
-    def test_what_no_leader_sends(self) -> None:
+    def test_invalid_chunks_are_dropped(self) -> None:
         """Past the end, longer than agreed, of no length, of no entry: dropped before anything is opened."""
         odd = [
             chunk(8, b"8901"),
@@ -146,13 +146,13 @@ class ReceivingTests(SynchronousTestCase):
         self.assertEqual([4], self.take(chunk(0, b"0123", index=9)))
 
     @pytest.mark.scenario("S8")
-    def test_already_there(self) -> None:
+    def test_an_existing_snapshot_is_not_written_again(self) -> None:
         """Nothing is written; the leader's node gets its answer again, since the first may have been lost."""
         self.node.commit_index = 5
         self.assertEqual([10], self.take(chunk(10, b"")))
         self.assertEqual(([], 1), (self.writers, len(self.arrived)))
 
-    def test_forgotten_by_its_leader(self) -> None:
+    def test_an_abandoned_transfer_is_discarded(self) -> None:
         """Half a file must not stay for ever."""
         self.take(chunk(0, b"0123"))
         self.clock.advance(SNAPSHOT_TRANSFER_TIMEOUT_SECONDS - 1)
@@ -164,7 +164,7 @@ class ReceivingTests(SynchronousTestCase):
         self.assertEqual((True, True), (self.receiving.is_idle, self.writers[0].is_aborted))
 
     @pytest.mark.scenario("D1")
-    def test_a_disk_that_failed(self) -> None:
+    def test_a_failed_write_is_not_answered_or_retried(self) -> None:
         """Neither answered nor tried again."""
 
         def failed(data: bytes) -> None:
@@ -175,7 +175,7 @@ class ReceivingTests(SynchronousTestCase):
         self.assertEqual([], self.take(chunk(4, b"4567")))
         self.assertEqual(1, len(self.halted))
 
-    def test_stopped(self) -> None:
+    def test_a_stopped_receiver_ignores_pending_work(self) -> None:
         """What a thread still does with the file changes nothing any more."""
         self.receiving.receive("node1", chunk(0, b"0123"))
         self.receiving.stop()

@@ -56,7 +56,7 @@ class StoppingTests(SynchronousTestCase):
         self.assertIsNone(outcome.error)
 
     @pytest.mark.scenario("T6")
-    def test_nobody_to_hand_over_to(self) -> None:
+    def test_a_stop_does_not_wait_without_a_successor(self) -> None:
         """Alone, or a follower, or without any leader: there is nothing to wait for."""
         self.cluster.network.isolate(self.follower.node_id, self.cluster.members)
         self.cluster.run(3 * ELECTION_TIMEOUT_SECONDS)
@@ -68,7 +68,7 @@ class StoppingTests(SynchronousTestCase):
             self.assertLess(cluster.clock.seconds() - began, 0.1)
 
     @pytest.mark.scenario("O13")
-    def test_nothing_makes_it_take_for_ever(self) -> None:
+    def test_a_stop_ends_in_bounded_time(self) -> None:
         """The others are gone, the disk hangs, connections do not close: it ends all the same, and says what it left."""
         self.cluster.network.isolate(self.leader.node_id, self.cluster.members)
         self.leader.writer.hang()
@@ -93,7 +93,7 @@ class StoppingTests(SynchronousTestCase):
         self.cluster.run(0.001)
         self.cluster.stop()
 
-    def test_closed_on_every_side(self) -> None:
+    def test_requests_are_refused_unless_the_node_runs(self) -> None:
         """Not started, stopping and stopped: refused, as certainly not done."""
         member = self.cluster.member("node9")
         member.start()

@@ -90,7 +90,7 @@ def test_new_commands_of_programs_wait_for_the_last_upgrade() -> None:
     cluster.members["node0"].service.check(b'{"op":"user_remove","user":"ada"}')
 
 
-def test_an_application_is_told_of_the_level() -> None:
+def test_an_application_is_notified_of_the_level() -> None:
     """Once after each start, wherever the configuration comes from."""
     told: list[int] = []
     cluster = old_cluster(snapshot_policy=EAGER, when_upgraded=told.append)

@@ -30,7 +30,7 @@ class WaitingReadsTests(SynchronousTestCase):
         self.reads.applied(5)
         self.assertEqual(5, read.value)
 
-    def test_a_followers_question_needs_only_the_index(self) -> None:
+    def test_a_read_for_a_follower_needs_only_the_index(self) -> None:
         """The follower applies it at its own place."""
         read = self.wait(1, is_local=False)
         self.reads.confirmed((ReadReady(1, 5),))
@@ -48,7 +48,7 @@ class WaitingReadsTests(SynchronousTestCase):
         """A late confirmation of an earlier read must not confirm a later one."""
         self.assertEqual([1, 2], [self.reads.next_id(), self.reads.next_id()])
 
-    def test_time_is_over(self) -> None:
+    def test_a_read_times_out(self) -> None:
         """No quorum, no answer; but the client gets one."""
         unconfirmed, unapplied = self.wait(1), self.wait(2)
         self.reads.confirmed((ReadReady(2, 9),))
@@ -59,7 +59,7 @@ class WaitingReadsTests(SynchronousTestCase):
         self.reads.applied(9)
         self.assertEqual((1, 1, 0), (unconfirmed.count, unapplied.count, len(self.reads)))
 
-    def test_bounded(self) -> None:
+    def test_pending_reads_are_limited(self) -> None:
         """Memory must not grow with reads that cannot be confirmed."""
         for read_id in range(1, 4):
             self.wait(read_id)

@@ -23,7 +23,7 @@ def checks(findings: list[dict[str, Any]], node: Node | None = None) -> set[str]
     return {finding["check"] for finding in findings if node is None or finding["subject"] == node.node_id}
 
 
-def test_a_cluster_and_what_is_left_of_it(cluster: Cluster) -> None:
+def test_doctor_before_and_after_a_node_is_killed(cluster: Cluster) -> None:
     """All members are found through one node; a killed member is reported, and its data directory can be checked."""
     nodes = cluster.start(3, *PATIENT)
     cluster.leader()

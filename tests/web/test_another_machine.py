@@ -34,7 +34,7 @@ class AnotherMachineTests(WireTestCase):
         self.served.site.serve(self.served.api)
         self.client = self.served.connect()
 
-    def test_nothing_of_the_store(self) -> None:
+    def test_store_routes_are_absent(self) -> None:
         """A request of a stranger must not become a command that the application's state machine fails at, on all nodes."""
         for method, path in (
             ("GET", "/key/a"),
@@ -54,7 +54,7 @@ class AnotherMachineTests(WireTestCase):
                 self.assertEqual((404, "not_found"), (reply.status, reply.json()["code"]))
         self.assertEqual([], self.node.asked)
 
-    def test_the_cluster_is_there(self) -> None:
+    def test_cluster_routes_are_served(self) -> None:
         """Joining nodes and operators need these routes."""
         for path in ("/status", "/v1/status", "/v1/cluster", "/v1/snapshot", "/"):
             self.assertEqual(200, self.ask("GET", path).status, path)

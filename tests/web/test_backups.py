@@ -35,7 +35,7 @@ class BackupTests(WatchTestCase):
         self.assertIn(b"HTTP/1.1 200 OK", head)
         return unchunked(rest)
 
-    def test_the_whole_state(self) -> None:
+    def test_a_backup_contains_the_whole_state(self) -> None:
         """Checksummed, named by cluster, index and term, and the same store when it is read back."""
         self.node.put(put("a", "1"))
         self.node.put(put("b", "\u00e9\n"))
@@ -59,7 +59,7 @@ class BackupTests(WatchTestCase):
         client.send(request.replace(b"Host", b"Connection: close\r\nHost"))
         self.assertEqual((1, True), (client.received().count(b"\r\nConnection: close\r\n"), client.is_closed))
 
-    def test_of_one_moment(self) -> None:
+    def test_a_backup_excludes_concurrent_writes(self) -> None:
         """What is written while it is sent is not in it, not even in part."""
         self.fill()
         hash_before = self.node.state_machine.state_hash()
@@ -71,7 +71,7 @@ class BackupTests(WatchTestCase):
         store = KeyValueStore().restored(read_lines(read_of(data), layout, "it"))
         self.assertEqual((True, hash_before), (is_whole, store.state_hash()))
 
-    def test_up_to_date(self) -> None:
+    def test_a_backup_contains_all_acknowledged_writes(self) -> None:
         """All that was acknowledged before is in it, on whichever node: it waits for the word of a majority."""
         client = self.served.connect()
         client.send(b"GET %b HTTP/1.1\r\nHost: h\r\n\r\n" % PATH.encode())
@@ -128,7 +128,7 @@ class BackupTests(WatchTestCase):
         self.assertEqual(2 * limits.BACKUPS_COUNT, self.node.parts_count)
         self.assertTrue(self.body(self.ask(PATH))[1])
 
-    def test_few_at_a_time(self) -> None:
+    def test_concurrent_backups_are_limited(self) -> None:
         """Each holds the old values of what changes meanwhile."""
         self.fill()
         clients = [self.connect_slow() for _ in range(limits.BACKUPS_COUNT)]
@@ -136,7 +136,7 @@ class BackupTests(WatchTestCase):
         self.assertTrue(self.read_on(clients[0])[1])
         self.assertTrue(self.body(self.ask(PATH))[1])
 
-    def test_the_node_stops(self) -> None:
+    def test_a_stop_aborts_the_download(self) -> None:
         """A slow client does not keep it, and does not get an end that looks like one."""
         self.fill()
         client = self.connect_slow()
@@ -157,7 +157,7 @@ class BackupTests(WatchTestCase):
         self.assertEqual(1, len(self.flushLoggedErrors(LogCorrupted)))
         self.assertTrue(client.is_closed)
 
-    def test_what_else_is_asked(self) -> None:
+    def test_head_works_and_other_methods_and_parameters_are_refused(self) -> None:
         """HEAD is a GET without a body; another method, or a parameter, is refused, because it would have no effect."""
         head = self.ask(PATH, method="HEAD").received()
         self.assertIn(b"X-Hraft-Index: 6\r\n", head)

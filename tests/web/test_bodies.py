@@ -67,7 +67,7 @@ BAD_JOINS = {
 
 
 class PairsTests(TestCase):
-    def test_refusals_say_what_and_where(self) -> None:
+    def test_errors_name_the_problem_and_its_position(self) -> None:
         """A client's author reads them; hraftd's empty 400 leaves him guessing."""
         for body, expected in BAD_PAIRS.items():
             with self.subTest(body[:40]):
@@ -140,7 +140,7 @@ class JoinTests(TestCase):
         self.assertEqual(Join("a:1"), parse_join(b'\xef\xbb\xbf{"addr":"a:1"}'))
         self.assertEqual(Join("a:1", "n1", True), parse_join(b'{"empty_log":true,"addr":"a:1","id":"n1"}'))
 
-    def test_refusals_say_what_and_where(self) -> None:
+    def test_errors_name_the_problem_and_its_position(self) -> None:
         """A join that is misunderstood would change the cluster."""
         for body, expected in BAD_JOINS.items():
             with self.subTest(body):

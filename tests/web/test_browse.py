@@ -23,14 +23,14 @@ class BrowseTests(WireTestCase):
         folders = [(folder.get("key", folder.get("key_base64")), folder["keys_count"]) for folder in page["folders"]]
         return folders, [record["key"] for record in page["kvs"]]
 
-    def test_one_level(self) -> None:
+    def test_a_folder_ends_at_the_next_slash(self) -> None:
         """A folder contains all keys up to the next slash. Its own name may be a key, too."""
         self.assertEqual(([("b/", 5)], ["a", "b0", "c"]), self.entries(""))
         self.assertEqual(([("b/2/", 2), ("Yi//Lw==", 1)], ["b/", "b/1"]), self.entries("prefix=b/"))
         self.assertEqual(([("b/", 5)], ["b0"]), self.entries("prefix=b"))
         self.assertEqual(([], []), self.entries("prefix=x"))
 
-    def test_pages(self) -> None:
+    def test_each_item_is_on_exactly_one_page(self) -> None:
         """Each folder and each key is on one page, and every page has the number of all keys."""
         for prefix, expected in (("", ["a", "b/", "b0", "c"]), ("b/", ["b/", "b/1", "b/2/", "Yi//Lw=="])):
             seen, after = [], ""

@@ -14,7 +14,7 @@ from hraft.raft.types import Configuration
 
 
 class JoinRouteTests(ApiTestCase):
-    def test_a_voter(self) -> None:
+    def test_joining_as_a_voter_returns_200(self) -> None:
         """200 when the node is a member and the change is committed; empty, as hraftd's."""
         answer = self.request("POST", "/join", data=b'{"addr":"host3:12003","id":"node3"}')
         self.assertNoResult(answer)
@@ -24,19 +24,19 @@ class JoinRouteTests(ApiTestCase):
         self.node.asked[0].answer.callback(JoinOutcome("voter"))
         self.assertEqual(b"", self.answered(answer, 200)[1])
 
-    def test_a_learner(self) -> None:
+    def test_joining_as_a_learner_returns_202(self) -> None:
         """202: accepted, and on its way."""
         answer = self.request("POST", "/join", data=b'{"addr":"host3:12003","empty_log":true}')
         self.assertEqual(("host3:12003", "host3:12003", True, None), self.node.asked[0].arguments)
         self.node.asked[0].answer.callback(JoinOutcome("learner"))
         self.assertEqual({"role": "learner"}, json.loads(self.answered(answer, 202)[1]))
 
-    def test_a_bad_request_asks_nobody(self) -> None:
+    def test_a_bad_request_does_not_reach_the_node(self) -> None:
         """Membership is not changed on a guess."""
         self.refused(self.request("POST", "/join", data=b'{"addr":"host3:12003","id":3}'), 400)
         self.assertEqual([], self.node.asked)
 
-    def test_refusals(self) -> None:
+    def test_refusals_return_409_or_503(self) -> None:
         """409 tells the joiner to give up, 503 to try again."""
         cases: list[tuple[Exception, int, str]] = [
             (ChangeRefused("this id was removed"), 409, "not done"),
@@ -72,7 +72,7 @@ class StatusRouteTests(ApiTestCase):
         found: dict[str, Any] = json.loads(body)
         return found
 
-    def test_the_fields(self) -> None:
+    def test_the_fields_of_hraftd_come_first(self) -> None:
         """hraftd's three first, then what an operator wants to know of this node."""
         status = self.status()
         self.assertEqual(["me", "leader", "followers"], list(status)[:3])
@@ -85,7 +85,7 @@ class StatusRouteTests(ApiTestCase):
             [["node0", "node1"], ["node2"]], [[one["id"] for one in status[kind]] for kind in ("voters", "learners")]
         )
 
-    def test_a_follower(self) -> None:
+    def test_a_follower_lists_itself_as_a_follower(self) -> None:
         """It is among the followers, and the leader is not."""
         self.node.leads, self.node.known_leader = False, ToldLeader()
         status = self.status()
@@ -94,14 +94,14 @@ class StatusRouteTests(ApiTestCase):
         self.assertEqual(["node0", "node2"], [follower["id"] for follower in status["followers"]])
         self.assertEqual(["follower", "host1:11001"], [status["role"], status["leader_http_address"]])
 
-    def test_no_leader(self) -> None:
+    def test_an_unknown_leader_has_empty_fields(self) -> None:
         """Go's zero value, which hraftd's clients meet too; all members are followers."""
         self.node.leads = False
         status = self.status()
         self.assertEqual({"id": "", "address": ""}, status["leader"])
         self.assertEqual(["node0", "node1", "node2"], [follower["id"] for follower in status["followers"]])
 
-    def test_a_single_node(self) -> None:
+    def test_a_single_node_has_an_empty_list_of_followers(self) -> None:
         """An empty list, never null."""
         self.node.configuration = Configuration({"node0": "host0:12000"})
         self.assertEqual([], self.status()["followers"])
@@ -109,7 +109,7 @@ class StatusRouteTests(ApiTestCase):
 
 class RemovedNodeTests(ApiTestCase):
     @pytest.mark.scenario("M12")
-    def test_it_serves_nobody_and_says_why(self) -> None:
+    def test_a_removed_node_refuses_requests_with_the_reason(self) -> None:
         """Not even a stale read, a write, a join or a watch; but how it is, it tells."""
         self.node.removal = NodeRemoved(17)
         for method, path in (

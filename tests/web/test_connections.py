@@ -95,7 +95,7 @@ class SendingTests(SynchronousTestCase):
 
 
 class DateTests(SynchronousTestCase):
-    def test_made_once_a_second(self) -> None:
+    def test_the_date_is_formatted_once_a_second(self) -> None:
         """Not for each answer, and not once for ever."""
         common = ServerHeaders(b"c1")
         first = common.lines(7.1)

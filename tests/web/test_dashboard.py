@@ -57,7 +57,7 @@ class FileTests(WireTestCase):
             self.assertEqual(("nosniff", "no-cache"), (headers["x-content-type-options"], headers["cache-control"]))
             self.assertTrue(body)
 
-    def test_it_needs_nobody_else(self) -> None:
+    def test_the_page_needs_no_other_server(self) -> None:
         """A cluster may be where there is no internet; and no file is named that is not served."""
         for path in FILES:
             text = self.ask(path.decode())[2].decode().replace("http://www.w3.org/2000/svg", "")
@@ -67,7 +67,7 @@ class FileTests(WireTestCase):
             for absolute, relative in named:
                 self.assertIn((absolute or f"/dashboard/{relative}").encode(), FILES)
 
-    def test_not_again_what_a_browser_has(self) -> None:
+    def test_cached_files_are_not_sent_again(self) -> None:
         """By its ETag, also where it names several; another one's is another file."""
         etag = self.ask("/")[1]["etag"]
         self.assertEqual((304, b""), self.ask("/", f'If-None-Match: "x", W/{etag}')[::2])
@@ -141,7 +141,7 @@ class FeedTests(SynchronousTestCase):
         self.clock.advance(1)
         self.assertEqual([[("figures", 3)]] * 2, [first.told(), second.told()])
 
-    def test_nothing_is_made_for_nobody(self) -> None:
+    def test_no_work_is_done_without_viewers(self) -> None:
         """A node that no one looks at does no work for it."""
         page = ToldPage(self.feed)
         self.feed.remove(page.page)
@@ -189,7 +189,7 @@ class FeedTests(SynchronousTestCase):
         self.assertEqual(("error", "too_slow"), (kind, problem["code"]))
         self.assertEqual([], self.clock.getDelayedCalls())
 
-    def test_so_many_and_no_more(self) -> None:
+    def test_viewers_are_limited(self) -> None:
         """Dashboards left open must not take the connections of those who ask."""
         pages = [ToldPage(self.feed) for _ in range(2)]
         problem = self.assertRaises(Problem, self.feed.check)
@@ -197,7 +197,7 @@ class FeedTests(SynchronousTestCase):
         self.feed.remove(pages[0].page)
         self.feed.check()
 
-    def test_a_node_that_stops(self) -> None:
+    def test_a_stop_ends_all_streams(self) -> None:
         """Open streams receive the reason, and new ones are refused."""
         page = ToldPage(self.feed)
         self.feed.stop()
@@ -267,7 +267,7 @@ class PulseTests(SynchronousTestCase):
         self.node.configuration = Configuration({})
         self.assertEqual(self.join_answers, self.figures.document().join_answers)
 
-    def test_how_long_agreement_takes(self) -> None:
+    def test_latency_is_measured_with_one_probe_at_a_time(self) -> None:
         """One question at a time: a cluster without a majority is not asked more and more."""
         self.figures.document()
         [asked] = self.node.asked
@@ -345,7 +345,7 @@ class EventsTests(SynchronousTestCase):
             self.assertIn(b"HTTP/1.1 " + status, self.ask(path, method).received())
         self.assertIn(b"Content-Type: text/event-stream", self.ask(method="HEAD").received())
 
-    def test_a_site_that_drains(self) -> None:
+    def test_an_open_page_does_not_delay_a_stop(self) -> None:
         """A page left open must not hold up the end of a node."""
         client = self.ask()
         drained = self.served.site.drained()

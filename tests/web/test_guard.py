@@ -40,7 +40,7 @@ class New:
 class RefusalTests(SynchronousTestCase):
     """401, 403 and 429."""
 
-    def test_who_is_asked_for(self) -> None:
+    def test_a_failed_login_gets_a_challenge_without_details(self) -> None:
         """A program reads JSON, and a browser the challenge; what was wrong with which secret is not revealed."""
         for who in ("nobody", "wrong"):
             reply = GuardedSite().ask("PUT", "/v1/kv/web/a", b"x", who)
@@ -49,7 +49,7 @@ class RefusalTests(SynchronousTestCase):
             self.assertRegex(reply.headers["www-authenticate"], '^Basic realm="hraft".*, Bearer')
             self.assertTrue({"x-hraft-revision", "x-hraft-term"}.isdisjoint(reply.headers))
 
-    def test_the_status_says_whether_there_are_users(self) -> None:
+    def test_the_status_reports_whether_there_are_users(self) -> None:
         """`hraft doctor` compares the nodes by it."""
         site = GuardedSite()
         status = site.ask("GET", "/v1/status", None, "reader").json()
@@ -58,7 +58,7 @@ class RefusalTests(SynchronousTestCase):
         client.send(get("/v1/status"))
         self.assertIn(b'"auth":false,"users_hash":null', client.received())
 
-    def test_what_was_missing(self) -> None:
+    def test_a_refusal_names_the_missing_role_or_key(self) -> None:
         """The role, or the key that the request itself names; never what else there is."""
         site = GuardedSite()
         details = [
@@ -76,7 +76,7 @@ class RefusalTests(SynchronousTestCase):
         self.assertEqual(expected, details)
 
     @pytest.mark.scenario("O8")
-    def test_o8_what_is_forbidden_tells_nothing(self) -> None:
+    def test_o8_a_forbidden_request_reveals_nothing(self) -> None:
         """Neither whether a key is there, nor how a comparison ended, nor what a condition found (as in CVE-2026-33413)."""
         site = GuardedSite()
         told = {
@@ -93,13 +93,13 @@ class RefusalTests(SynchronousTestCase):
         told = {site.ask("POST", "/v1/txn", body % value, "web").body for value in (b"SECRET-other/a", b"no")}
         self.assertEqual(1, len(told), told)
 
-    def test_a_bad_request_is_bad_for_everybody(self) -> None:
+    def test_a_bad_request_is_refused_for_every_user(self) -> None:
         """What cannot be read touches no key, and says what is wrong with it."""
         for target, body in (("/v1/txn", b"{"), ("/key", b'{"a":1}'), ("/v1/kv?start=b&end=a", None)):
             method = "GET" if body is None else "POST"
             self.assertEqual(400, GuardedSite().ask(method, target, body, "web").status, target)
 
-    def test_too_many(self) -> None:
+    def test_too_many_failed_logins_return_429(self) -> None:
         """429 with when to come back; others go on, and so does who was known."""
         site = GuardedSite()
         wrong = [{"Authorization": "Basic " + b64encode(b"admin:%d" % number).decode()} for number in range(99)]
@@ -109,7 +109,7 @@ class RefusalTests(SynchronousTestCase):
         self.assertEqual((429, "6", "too_many_logins"), (reply.status, reply.headers["retry-after"], reply.json()["code"]))
         self.assertEqual(200, site.ask("GET", "/livez").status)
 
-    def test_who_comes_through_a_proxy(self) -> None:
+    def test_clients_behind_a_proxy_are_counted_separately(self) -> None:
         """Is counted as who he is, where --haddr is a haproxy: endpoint: one client behind it must not lock out all others."""
         site, peers = GuardedSite(), []
         self.patch(site.logins, "user_of", lambda header, address, peers=peers: peers.append(address) or USERS["reader"])
@@ -147,7 +147,7 @@ class WaitingTests(SynchronousTestCase):
         for client in waiting:
             client.hang_up()
 
-    def test_who_hangs_up_meanwhile(self) -> None:
+    def test_a_request_is_dropped_if_its_client_disconnects(self) -> None:
         """Is not answered, and nothing is done for it."""
         slow = HeldThread()
         site = GuardedSite(run_in_thread=slow)
@@ -173,7 +173,7 @@ class WaitingTests(SynchronousTestCase):
 class OwnerTests(SynchronousTestCase):
     """Whose leases and sessions are."""
 
-    def test_what_is_yet_to_come_is_nobodys_to_use(self) -> None:
+    def test_future_ids_cannot_be_used(self) -> None:
         """An id is an index of the log, so the next one can be guessed: it must not be used while another user makes it."""
         asked = (
             *(("DELETE", "/v1/leases/51", None, {}), ("POST", "/v1/leases/51/keepalive", None, {})),
@@ -189,7 +189,7 @@ class OwnerTests(SynchronousTestCase):
             self.assertEqual(["confirm_read"], [each.how for each in site.node.asked], target)
             client.hang_up()
 
-    def test_who_makes_one_has_it(self) -> None:
+    def test_the_creator_becomes_the_owner(self) -> None:
         """In the log, and so on every node and in every backup."""
         site = GuardedSite()
         site.node.state_machine = KeyValueStore()
@@ -208,7 +208,7 @@ class OwnerTests(SynchronousTestCase):
         ]
         self.assertEqual([403, 200], statuses)
 
-    def test_one_users_answers_are_not_anothers(self) -> None:
+    def test_stored_results_are_not_shared_between_users(self) -> None:
         """Otherwise the same command with the client id and serial of another user would return that user's result."""
         site = GuardedSite()
         first = site.ask("PUT", "/v1/kv/web/a?prev", b"x", "web", Idempotency_Key="21/1")

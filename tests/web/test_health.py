@@ -22,7 +22,7 @@ ILL = (Check("leader", True, "node1"), Check("quorum", False, "1 of 3 voters\nwe
 
 
 class HealthTests(WireTestCase):
-    def test_all_is_well(self) -> None:
+    def test_a_healthy_node_passes_all_checks(self) -> None:
         """Two letters, which is what Kubernetes' own servers say."""
         self.node.checks = WELL
         for path in ("/livez", "/readyz"):
@@ -31,13 +31,13 @@ class HealthTests(WireTestCase):
             self.assertEqual("text/plain; charset=utf-8", reply.headers["content-type"])
             self.assertEqual("no-store", reply.headers["cache-control"])
 
-    def test_verbose(self) -> None:
+    def test_verbose_lists_each_check(self) -> None:
         """A line for each check, with what was found."""
         self.node.checks = WELL
         reply = self.ask("GET", "/readyz?verbose")
         self.assertEqual((200, b"[+] leader ok: node1\n[+] disk ok\nreadyz check passed\n"), (reply.status, reply.body))
 
-    def test_a_failure_says_its_reason(self) -> None:
+    def test_a_failure_includes_its_reason(self) -> None:
         """Also without `verbose`, for the log of a probe. A reason is always one line."""
         self.node.checks = ILL
         reply = self.ask("GET", "/readyz")
@@ -59,7 +59,7 @@ class HealthTests(WireTestCase):
         self.assertEqual("unknown check 'etcd'; available: leader, quorum", reply.json()["detail"])
         self.assertEqual(400, self.ask("GET", "/readyz/leader?exclude=leader").status)
 
-    def test_checks_that_are_not_to_count(self) -> None:
+    def test_checks_can_be_excluded(self) -> None:
         """One by one or between commas, as Kubernetes and etcd have it; what fails and counts is still reported."""
         self.node.checks = (*ILL, Check("disk", False, "it has 3 MiB left"))
         for query in ("exclude=quorum&exclude=disk", "exclude=quorum,disk", "exclude=disk%2Cquorum"):
@@ -68,7 +68,7 @@ class HealthTests(WireTestCase):
         words = b"[+] leader ok: node1\n[+] quorum excluded: ok\n[-] disk failed: it has 3 MiB left\nreadyz check failed\n"
         self.assertEqual((503, words), (reply.status, reply.body))
 
-    def test_a_check_that_there_is_not_is_no_reason_to_fail(self) -> None:
+    def test_excluding_an_unknown_check_does_not_fail(self) -> None:
         """One probe asks nodes of several releases; a misspelt name excludes nothing, and is reported."""
         self.node.checks = WELL
         self.assertEqual(200, self.ask("GET", "/readyz?exclude=lead").status)
@@ -76,13 +76,13 @@ class HealthTests(WireTestCase):
         words = b"[+] leader ok: node1\n[+] disk ok\nwarn: unknown check 'lead' to exclude\nreadyz check passed\n"
         self.assertEqual((200, words), (reply.status, reply.body))
 
-    def test_a_removed_node_tells_it(self) -> None:
+    def test_a_removed_node_is_live_but_not_ready(self) -> None:
         """Otherwise a probe of one check of /livez would restart it again and again."""
         self.node.checks = WELL
         self.node.removal = NodeRemoved(7)
         self.assertEqual(200, self.ask("GET", "/livez/disk").status)
 
-    def test_head_and_others(self) -> None:
+    def test_head_works_and_other_methods_and_parameters_are_refused(self) -> None:
         """A probe may ask for the status alone; writes are refused; and a parameter that means nothing is refused."""
         self.node.checks = ILL
         self.assertEqual((503, b""), (lambda reply: (reply.status, reply.body))(self.ask("HEAD", "/readyz")))
@@ -164,7 +164,7 @@ class AlarmTests(WireTestCase):
             alarm,
         )
 
-    def test_a_full_disk(self) -> None:
+    def test_a_full_disk_returns_507(self) -> None:
         """507 and not 503: repeating it at once, or elsewhere, does not help; and it was certainly not done."""
         self.node.at_once = False
         self.send("PUT", "/v1/kv/a", b"1")

@@ -59,7 +59,7 @@ class HostTests(SynchronousTestCase):
         self.assertIn(b"host_not_allowed", body)
         self.assertIn(b"--allowed-hosts", body)
 
-    def test_what_is_no_host(self) -> None:
+    def test_invalid_hosts_are_refused(self) -> None:
         """Two of them, or what no name can be: a page cannot send it, and neither does any other client."""
         for bad in ("a.b:c", "a..evil.example@localhost", "localhost\r\nHost: evil.example"):
             self.assertIn(asked(Hosts(), "POST", host=bad)[0], (400, 403), bad)
@@ -85,7 +85,7 @@ class HostTests(SynchronousTestCase):
         client.send(get("/livez").replace(b"localhost", b"node.of.orchestrator"))
         self.assertNotIn(b"403", client.received().split(b"\r\n")[0])
 
-    def test_remembers_only_so_many(self) -> None:
+    def test_the_host_cache_is_bounded(self) -> None:
         """Requests with thousands of host names do not fill the memory."""
         hosts = Hosts()
         for number in range(2000):
@@ -97,7 +97,7 @@ class OriginTests(SynchronousTestCase):
     """Pages of elsewhere."""
 
     @pytest.mark.scenario("O9")
-    def test_o9_a_page_of_elsewhere_cannot_write(self) -> None:
+    def test_o9_a_foreign_page_cannot_write(self) -> None:
         """A form, or fetch with text/plain, posts without a preflight. Only Origin or Sec-Fetch-Site reveals it."""
         hosts = Hosts()
         for headers in (
@@ -113,7 +113,7 @@ class OriginTests(SynchronousTestCase):
             self.assertEqual(403, asked(hosts, "POST", *headers)[0], headers)
         self.assertIn(b"foreign_origin", asked(hosts, "POST", "Origin: http://evil.example")[1])
 
-    def test_the_nodes_own_page_can(self) -> None:
+    def test_the_nodes_own_page_can_write(self) -> None:
         """The dashboard, over plain HTTP and TLS; and behind a proxy that the operator has named."""
         for headers in (
             ("Origin: http://localhost:11000", "Sec-Fetch-Site: same-origin"),
@@ -125,7 +125,7 @@ class OriginTests(SynchronousTestCase):
         proxied = Hosts(allowed=("hraft.example",))
         self.assertEqual(200, asked(proxied, "POST", "Origin: https://hraft.example", host="10.0.0.1:11000")[0])
 
-    def test_links_lead_here(self) -> None:
+    def test_links_from_other_sites_are_allowed(self) -> None:
         """A user follows a link from a wiki to the dashboard, or opens a bookmark. Other programs send none of these headers."""
         link = ("Sec-Fetch-Mode: navigate", "Sec-Fetch-Dest: document")
         for headers in ((), ("Sec-Fetch-Site: none", *link), ("Sec-Fetch-Site: cross-site", *link)):

@@ -121,7 +121,7 @@ class HraftdContractTests(TestCase):
                 served.node.leads, served.node.known_leader = False, ToldLeader()
                 self.check(row, served)
 
-    def test_go_spells_json_so(self) -> None:
+    def test_json_is_escaped_as_in_go(self) -> None:
         """Byte for byte: Go's encoder escapes what could mean something in HTML and JavaScript, and nothing else beyond ASCII."""
         spellings = {
             "<a href='x'>&</a>": r'{"k":"\u003ca href=' + "'x'" + r'\u003e\u0026\u003c/a\u003e"}',

@@ -121,14 +121,14 @@ class ConnectionTests(Http2TestCase):
         self.assertEqual(b"abc", self.body(number, events))
         self.assertEqual(["received", "closed"], self.receivers[0].seen)
 
-    def test_byte_by_byte(self) -> None:
+    def test_the_protocol_is_detected_from_split_bytes(self) -> None:
         """The first bytes decide which protocol it is, however they are split."""
         self.ask(b"abc")
         for byte in self.h2.data_to_send():
             self.client.send(bytes((byte,)))
         self.assertEqual(b"abc", self.body(1, self.talk()))
 
-    def test_http_1_goes_on(self) -> None:
+    def test_http_1_works_on_the_same_port(self) -> None:
         """On the same port. A connection stays with the protocol that it began with."""
         other = self.served.connect()
         other.send(get("/status"))
@@ -142,13 +142,13 @@ class ConnectionTests(Http2TestCase):
         self.client.send(self.h2.data_to_send())
         self.refused(400, "bad_request")
 
-    def test_many_at_a_time(self) -> None:
+    def test_concurrent_requests_get_their_own_responses(self) -> None:
         """Each has its own answer."""
         numbers = {self.ask(b"%d" % index): b"%d" % index for index in range(100)}
         events = self.talk()
         self.assertEqual(numbers, {number: self.body(number, events) for number in numbers})
 
-    def test_more_than_the_windows(self) -> None:
+    def test_flow_control_works_in_both_directions(self) -> None:
         """Both ends send as much as the other allows, and go on when it has read."""
         body = bytes(range(256)) * 3_000
         self.talk()
@@ -187,7 +187,7 @@ class ConnectionTests(Http2TestCase):
         self.receivers[0].stream.send(b"late", HEAD, TRAILERS)
         self.assertEqual([], self.talk())
 
-    def test_hanging_up(self) -> None:
+    def test_a_disconnect_notifies_all_receivers(self) -> None:
         """All receivers are notified, and nothing is left."""
         for _ in range(3):
             self.ask(path=b"/wait")
@@ -196,7 +196,7 @@ class ConnectionTests(Http2TestCase):
         self.assertEqual([["closed"]] * 3, [receiver.seen for receiver in self.receivers])
         self.assertEqual(([], 0), (self.clock.getDelayedCalls(), self.served.site.connections_count))
 
-    def test_the_node_stops(self) -> None:
+    def test_a_stop_finishes_requests_in_flight(self) -> None:
         """Clients are notified at once, so that they ask elsewhere; requests that have begun are answered."""
         self.talk()
         self.ask(path=b"/wait")
@@ -211,7 +211,7 @@ class ConnectionTests(Http2TestCase):
         self.assertTrue(self.client.is_closed)
         self.successResultOf(drained)
 
-    def test_it_makes_room_for_another_client(self) -> None:
+    def test_an_idle_connection_is_closed_for_a_new_client(self) -> None:
         """An idle connection is closed for a new client, and one in use is not."""
         self.ask(b"a")
         self.talk()
@@ -231,7 +231,7 @@ class ConnectionTests(Http2TestCase):
 class LimitTests(Http2TestCase):
     """Strangers can reach the port. What they send costs little, or ends their connection."""
 
-    def test_streams(self) -> None:
+    def test_too_many_streams_end_the_connection(self) -> None:
         """The server announces the limit."""
         self.talk()
         self.assertEqual(http2.STREAMS_COUNT, self.h2.remote_settings.max_concurrent_streams)
@@ -241,7 +241,7 @@ class LimitTests(Http2TestCase):
         self.assertEqual(ErrorCodes.PROTOCOL_ERROR, self.reason(self.talk()))
         self.assertEqual({"closed"}, {receiver.seen[-1] for receiver in self.receivers})
 
-    def test_headers(self) -> None:
+    def test_header_size_is_limited_after_decoding(self) -> None:
         """Their size counts after decoding: with a table, each byte can stand for 4 KiB."""
         self.talk()
         block = b"\x40\x01a\x7f\x9d\x1e" + b"x" * 3_996 + b"\xbe" * 20
@@ -288,7 +288,7 @@ class LimitTests(Http2TestCase):
             self.talk()
         self.assertFalse(self.client.is_closed)
 
-    def test_answers_that_nobody_reads(self) -> None:
+    def test_unread_responses_are_reset(self) -> None:
         """They are reset after a while, and their memory is free again."""
         self.talk()
         for body in (b"x" * 100_000, b"x" * 200_000):
@@ -299,7 +299,7 @@ class LimitTests(Http2TestCase):
         self.assertEqual(2, sum(isinstance(event, StreamReset) for event in self.talk()))
         self.assertEqual(0, self.served.site.memory.used_bytes)
 
-    def test_half_a_request(self) -> None:
+    def test_an_incomplete_request_times_out(self) -> None:
         """Its rest has as much time as with HTTP/1.1. A stream in which nothing was begun can stay open."""
         for body in (b"", b"a"):
             self.ask(body, b"/wait", is_last=False)
@@ -307,7 +307,7 @@ class LimitTests(Http2TestCase):
         self.clock.pump([http2.CHECK_SECONDS] * int(limits.REQUEST_TIMEOUT_SECONDS / http2.CHECK_SECONDS + 2))
         self.assertEqual([3], [event.stream_id for event in self.talk() if isinstance(event, StreamReset)])
 
-    def test_memory(self) -> None:
+    def test_streams_over_the_memory_budget_are_reset(self) -> None:
         """All clients together have one budget; what exceeds it is reset."""
         self.served.site.memory.limit_bytes = 150_000
         self.talk()
@@ -316,7 +316,7 @@ class LimitTests(Http2TestCase):
             self.ask(b"x" * 100_000, b"/wait", is_last=False)
         self.assertEqual(["received", "closed"], [receiver.seen[-1] for receiver in self.receivers])
 
-    def test_who_does_not_read_is_not_read(self) -> None:
+    def test_reading_pauses_while_the_client_does_not_read(self) -> None:
         """Acknowledgements would fill the memory otherwise."""
         self.talk()
         self.client.transport.is_slow_to_send = True
@@ -345,7 +345,7 @@ class LimitTests(Http2TestCase):
 
 
 class UnusedConnectionTests(Http2TestCase):
-    def test_preface_alone(self) -> None:
+    def test_a_connection_with_only_a_preface_is_closed_first(self) -> None:
         """Who says nothing more is the first to go when places are needed."""
         client: Client = self.client
         client.send(self.h2.data_to_send())

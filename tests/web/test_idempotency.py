@@ -28,7 +28,7 @@ class IdempotencyTests(ApiTestCase):
         assert record is not None
         self.assertEqual((b"2", 2), (record.value, record.version))
 
-    def test_refusals(self) -> None:
+    def test_refusals_state_the_outcome(self) -> None:
         """Each says what is known of the write: a number used twice was a mistake, a forgotten client may have been served."""
         self.answered(self.post(b'{"a":"1"}', "7/1"), 200)
         for body, key, status, code, outcome in (
@@ -39,14 +39,14 @@ class IdempotencyTests(ApiTestCase):
             self.assertEqual((code, outcome), (problem["code"], problem["outcome"]))
         self.assertEqual(1, self.node.state_machine.revision)
 
-    def test_a_forgotten_answer(self) -> None:
+    def test_a_write_with_an_expired_result_is_not_repeated(self) -> None:
         """Sixty-four answers are kept. What is older may have been done or not, and is not done now."""
         for serial in range(2, 70):
             self.answered(self.post(b'{"a":"1"}', f"7/{serial}"), 200)
         _response, problem = self.refused(self.post(b'{"a":"1"}', "7/1"), 409)
         self.assertEqual(("serial_expired", "unknown"), (problem["code"], problem["outcome"]))
 
-    def test_what_is_no_key(self) -> None:
+    def test_invalid_keys_are_refused(self) -> None:
         """Taken for none, it would leave the client without what it asked for."""
         for key in ("", "7", "7/0", "0/1", "7/1, 7/2", "7/-1", "x/1", "7/1/1", "7/" + "1" * 19):
             _response, problem = self.refused(self.post(b'{"a":"1"}', key), 400)

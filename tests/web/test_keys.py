@@ -40,7 +40,7 @@ class WriteTests(ApiTestCase):
         self.request("POST", "/key", data=b'{"a":"1","b":null,"a/b":"<"}')
         self.assertEqual([SetMany(((b"a", b"1"), (b"b", b""), (b"a/b", b"<")))], [asked.command for asked in self.node.asked])
 
-    def test_a_write_of_nothing_asks_nobody(self) -> None:
+    def test_an_empty_write_is_not_proposed(self) -> None:
         """An empty object changes nothing, so it needs no leader and no quorum."""
         for body in (b"{}", b"null", b" {} \n"):
             self.answered(self.request("POST", "/key", data=body), 200)
@@ -83,7 +83,7 @@ class WriteErrorTests(ApiTestCase):
         self.assertEqual({"id": "node1", "address": "host1:12001", "http_address": "host1:11001"}, problem["leader"])
         self.assertEqual(["not_leader", "not done"], [problem["code"], problem["outcome"]])
 
-    def test_a_leader_that_has_not_said_where_it_serves(self) -> None:
+    def test_a_leader_without_a_known_http_address(self) -> None:
         """Its id and raft address are known before its HTTP address is; a header with half an address would mislead."""
         self.node.leads, self.node.known_leader = False, ToldLeader(http_address=None)
         response, problem = self.refused(self.request("DELETE", "/key/foo"), 421)
@@ -123,13 +123,13 @@ class WriteErrorTests(ApiTestCase):
                 self.assertEqual(["1"], response.headers.getRawHeaders("Retry-After"))
 
     @pytest.mark.scenario("C4", "C5")
-    def test_what_may_be_done_is_told_apart(self) -> None:
+    def test_an_unknown_outcome_has_no_retry_after(self) -> None:
         """No Retry-After: doing it twice may be wrong, and only the client knows."""
         response, problem = self.fails_with(OutcomeUnknown("not committed within 10 s"), 503)
         self.assertEqual("unknown", problem["outcome"])
         self.assertIsNone(response.headers.getRawHeaders("Retry-After"))
 
-    def test_a_command_that_cannot_be(self) -> None:
+    def test_an_invalid_command(self) -> None:
         """Refused before it was proposed, and the client can do something about it."""
         self.assertEqual("not done", self.fails_with(BadCommand("too long"), 400)[1]["outcome"])
 
@@ -164,7 +164,7 @@ class ForwardTests(ApiTestCase):
         response, _body = self.answered(answer, 200)
         self.assertEqual(["node2"], response.headers.getRawHeaders("X-Hraft-Served-By"))
 
-    def test_a_refusal_that_travelled(self) -> None:
+    def test_a_refusal_of_the_leader_is_passed_on(self) -> None:
         """The leader's store may be of another version than this node's."""
         answer = self.request("DELETE", "/key/foo")
         self.node.asked[0].answer.callback(ToldApplied(7, encode_result(Refused("unknown"))))
@@ -246,7 +246,7 @@ class ReadTests(ApiTestCase):
                 self.assertEqual(["1"], response.headers.getRawHeaders("Retry-After"))
                 self.assertNotIn("outcome", problem)
 
-    def test_levels(self) -> None:
+    def test_a_misspelt_level_is_refused(self) -> None:
         """A level that is misspelt must not quietly become the weakest."""
         self.answered(self.request("GET", "/key/foo?level=stale"), 200)
         for query in ("level=strong", "level=", "level=stale&level=linearizable", "level=%FF"):
@@ -254,7 +254,7 @@ class ReadTests(ApiTestCase):
                 self.refused(self.request("GET", f"/key/foo?{query}"), 400)
         self.assertEqual([], self.node.asked)
 
-    def test_head(self) -> None:
+    def test_head_returns_only_the_headers(self) -> None:
         """The headers of a GET, without its body."""
         self.node.put(Set(b"foo", b"bar"))
         response, body = self.answered(self.request("HEAD", "/key/foo"), 200)
@@ -264,7 +264,7 @@ class ReadTests(ApiTestCase):
 
 
 class RoutingTests(ApiTestCase):
-    def test_other_methods(self) -> None:
+    def test_other_methods_return_405(self) -> None:
         """405 with Allow, in every case as JSON."""
         allowed = {
             "/key": "DELETE, GET, HEAD, POST",
@@ -278,7 +278,7 @@ class RoutingTests(ApiTestCase):
                     response, _problem = self.refused(self.request(method, path), 405)
                     self.assertEqual([methods], response.headers.getRawHeaders("Allow"))
 
-    def test_other_paths(self) -> None:
+    def test_other_paths_return_404(self) -> None:
         """404, and neither a redirect nor a traceback, however odd the path."""
         for path in (
             "/keyzzz/foo",
@@ -300,7 +300,7 @@ class RoutingTests(ApiTestCase):
         """Klein would log a traceback for each."""
         self.refused(self.request("GET", "/status", headers={"Host": b"a\xff"}), 400)
 
-    def test_a_host_that_is_none(self) -> None:
+    def test_an_invalid_host(self) -> None:
         """Werkzeug raises for it before any of Klein's error handling."""
         for host in ("a..b", "\u00e4" * 70, "..", "a:b:c"):
             with self.subTest(host):

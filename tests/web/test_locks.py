@@ -37,7 +37,7 @@ class LocksTests(WireTestCase):
         record = self.answered(200, "GET", f"/v1/kv/{lock['key']}")
         self.assertEqual(record["create_revision"], lock["fence"])
 
-    def test_some_of_many(self) -> None:
+    def test_the_count_includes_locks_beyond_the_limit(self) -> None:
         """The count is that of all locks with the prefix."""
         for name in ("b/2", "a", "b/1"):
             self.take(name)

@@ -152,7 +152,7 @@ class MetricsTests(WireTestCase):
         self.assertTrue(reply.headers["content-type"].startswith("application/openmetrics-text"), reply.headers)
         self.assertIn("hraft_raft_term", {family.name for family in parse_openmetrics(reply.body.decode())})
 
-    def test_names(self) -> None:
+    def test_names_follow_the_rules_of_prometheus(self) -> None:
         """As promtool checks them: base units last, _total on counters and nowhere else, help for each, no type in a name."""
         for row in METRICS:
             self.assertRegex(row.name, r"^hraft_[a-z]+(_[a-z]+)*$")
@@ -231,7 +231,7 @@ class DeployTests(WireTestCase):
         [job] = configuration["scrape_configs"]
         self.assertEqual("hraft", job["job_name"])
 
-    def test_dashboard(self) -> None:
+    def test_dashboard_panels_query_existing_metrics(self) -> None:
         """Every panel has a title and queries of metrics that exist, on a data source that is asked for when it is imported."""
         dashboard = json.loads((ROOT / "hraft" / "deploy" / "grafana-dashboard.json").read_text("utf-8"))
         panels = [panel for panel in dashboard["panels"] if panel["type"] != "row"]

@@ -26,7 +26,7 @@ _ABOUT_SOCKETS = {
     "test_refused_clients_are_limited",
     "test_half_a_request_is_refused",
     "test_idle_connections_are_closed",
-    "test_another_turn_is_no_reason_to_answer_who_does_not_read",
+    "test_a_new_turn_sends_nothing_to_a_client_that_does_not_read",
 }
 
 
@@ -65,14 +65,14 @@ class TlsAloneTests(TestCase):
         self.served.clock.advance(HTTP_CLOSE_TIMEOUT_SECONDS)
         self.assertTrue(self.client.transport.is_aborted and self.client.is_closed)
 
-    def test_a_stop_waits_for_the_last_word(self) -> None:
+    def test_a_stop_waits_for_the_tls_shutdown(self) -> None:
         """Which clients say; and then nothing is open."""
         self.served.clock.advance(HTTP_GRACE_SECONDS)
         drained: list[object] = []
         self.served.site.drained().addCallback(drained.append)
         self.assertEqual(([], True, [None]), (list(drained), self.client.is_closed, drained))
 
-    def test_a_refusal_before_the_hands_are_shaken(self) -> None:
+    def test_a_refusal_before_the_handshake_is_delivered(self) -> None:
         """One client too many is refused under TLS, too: what is written before the handshake must not stop it."""
         served = Served(connections_count=0)
         client = TlsClient(served.site)

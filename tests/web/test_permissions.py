@@ -193,7 +193,7 @@ EXAMPLES = (
 class TableTests(SynchronousTestCase):
     """Permissions are data, and the data is right."""
 
-    def test_every_route_says_who_may_ask(self) -> None:
+    def test_every_route_declares_a_permission(self) -> None:
         """A route without a permission is forbidden for all users. This test finds it first."""
         silent = [route.path for route in Served().api.routes if route.endpoint.permission is Permission.UNDECLARED]
         self.assertEqual([], silent)
@@ -228,7 +228,7 @@ class TableTests(SynchronousTestCase):
         self.assertEqual((set(), set()), (expected - found, found - expected))
 
     @pytest.mark.scenario("O8")
-    def test_o8_everybody_at_every_route(self) -> None:
+    def test_o8_every_route_enforces_its_permission_for_every_user(self) -> None:
         """A permitted user gets the normal response. Any other gets 401 or 403, changes nothing and learns nothing.
 
         HEAD is no way around GET.
@@ -282,7 +282,7 @@ def _told(example: Example, site: GuardedSite) -> Iterator[tuple[str, tuple[int,
 class WhoTests(SynchronousTestCase):
     """/v1/user: what a page goes by when it offers changes."""
 
-    def test_each_is_told_what_it_may_do(self) -> None:
+    def test_users_see_their_own_permissions(self) -> None:
         """Its role and its keys, and nothing of others and of secrets."""
         site = GuardedSite()
         told = {who: site.ask("GET", "/v1/user", who=who).json() for who in ("reader", "web", "admin")}

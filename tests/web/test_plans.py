@@ -84,7 +84,7 @@ USED: dict[type[Any], tuple[Any, set[Touch]]] = {
 }
 
 
-def test_every_command_says_what_it_uses() -> None:
+def test_every_command_declares_what_it_uses() -> None:
     """So a handler cannot write a key that was not checked. Only the leader itself ends leases."""
     assert {*get_args(Simple)} - {ExpireLeases} == set(USED)
     for command, touches in USED.values():

@@ -52,7 +52,7 @@ class RequestParserTests(TestCase):
         patcher.start()
         self.addCleanup(patcher.stop)
 
-    def test_one_after_the_other(self) -> None:
+    def test_a_request_consumes_only_its_own_bytes(self) -> None:
         """A request takes its own bytes with it and no others."""
         first = Request(b"POST", b"/key", b"", b"{}", host=b"localhost")
         second = Request(b"GET", b"/key/a%20b", b"x=?y", b"", host=b"localhost")
@@ -76,7 +76,7 @@ class RequestParserTests(TestCase):
                 self.assertEqual((body, get("/a")), (request.body, bytes(self.parser.unread)))
                 self.assertIsNotNone(self.parser.next())
 
-    def test_an_endless_trailer(self) -> None:
+    def test_trailers_are_limited(self) -> None:
         """What comes after the last chunk is limited like the headers; the body before it does not matter."""
         self.read(b"POST /key HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n")
         for _ in range(10):
@@ -92,7 +92,7 @@ class RequestParserTests(TestCase):
             request = self.read(b"GET HTTPS://a.example:80/b?c HTTP/1.1\r\nHost: localhost\r\n\r\n")
             self.assertEqual(Request(b"GET", b"/b", b"c", b"", host=b"a.example:80"), request)
 
-    def test_another_cluster(self) -> None:
+    def test_a_cached_cluster_header_is_checked_again(self) -> None:
         """A header that was accepted before the cluster was known is checked again."""
         data = get("/key/a", "X-Hraft-Cluster: c1")
         self.assertIsNotNone(self.read(data))
@@ -146,7 +146,7 @@ class RequestParserTests(TestCase):
                 assert request is not None
                 self.assertEqual(f"{key}, 5/1".encode(), request.header(b"idempotency-key"))
 
-    def test_what_is_known_changes_nothing(self) -> None:
+    def test_the_header_cache_does_not_change_results(self) -> None:
         """A used connection parses a request like a new one."""
         dice = Random(7)
         lines = (
@@ -191,7 +191,7 @@ class RequestParserTests(TestCase):
                     with self.assertRaises(Problem):
                         self.read(b"GET /key/a HTTP/1.1\r\n" + headers)
 
-    def test_o23_bounds_of_what_is_known(self) -> None:
+    def test_o23_the_header_cache_is_bounded(self) -> None:
         """A client that says something else each time is remembered no better than its last few requests; nor are long ones."""
         each = [get("/key/a", f"X: {number}") for number in range(HEADERS_KEPT_COUNT + 1)]
         for data in each:

@@ -65,7 +65,7 @@ def names(uses: list[dict[str, Any]]) -> dict[str, int]:
     return {use["name"]: use["count"] for use in uses}
 
 
-def test_who_asks_for_what(site: GuardedSite) -> None:
+def test_requests_are_counted_by_client_route_and_folder(site: GuardedSite) -> None:
     """Clients, routes and folders, each with the number of its requests. The keys of a transaction are in its body."""
     site.ask("GET", "/v1/kv/web/a", who="web")
     counting = Counting(site)

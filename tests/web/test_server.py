@@ -277,7 +277,7 @@ def exchange_of(*parts: bytes) -> Exchange:
 
 
 class AnswerTests(TestCase):
-    def test_one_request(self) -> None:
+    def test_each_request_gets_its_expected_response(self) -> None:
         """Each request of the tables gets its answer, with the headers that every response must have."""
         for name, (data, expected) in REQUESTS.items():
             with self.subTest(name):
@@ -303,7 +303,7 @@ class AnswerTests(TestCase):
                 with self.subTest(name, index=index):
                     self.assertEqual(whole, exchange_of(data[:index], data[index:]).seen())
 
-    def test_behind_another(self) -> None:
+    def test_pipelined_requests_are_answered_in_order(self) -> None:
         """Requests that are sent ahead, in one read or in several, are answered in order until the connection ends."""
         for name, (data, expected) in REQUESTS.items():
             if name in _WAITING or name == "nothing that ends":  # The next request completes them.
@@ -336,7 +336,7 @@ class AnswerTests(TestCase):
                     known.hang_up()
                     new.hang_up()
 
-    def test_errors_of_the_node(self) -> None:
+    def test_errors_of_the_node_cannot_add_headers(self) -> None:
         """What another node says of itself cannot add a header."""
         for data in (FOO, get("/key/foo", method="DELETE"), get("/key/foo?level=linearizable")):
             with self.subTest(data):

@@ -88,7 +88,7 @@ class BodyLimitTests(SiteTestCase):
         self.assertIn(str(LIMIT + 1), problem["detail"])
         self.assertEqual([], self.node.asked)
 
-    def test_a_length_beyond_all_reason(self) -> None:
+    def test_a_huge_content_length_is_refused(self) -> None:
         """A number that no machine word holds is a length over the limit."""
         self.client.send(get("/key", f"Content-Length: {'9' * 1000}", method="POST"))
         self.refused(413, "body_too_large")
@@ -134,7 +134,7 @@ class BodyLimitTests(SiteTestCase):
         self.client.send(get("/key", "Expect: 100-continue", f"Content-Length: {LIMIT + 1}", method="POST"))
         self.refused(413, "body_too_large")
 
-    def test_a_refused_client_may_finish_its_sentence(self) -> None:
+    def test_a_refused_client_may_finish_sending(self) -> None:
         """Closing with unread bytes would reset the connection and destroy the answer; but patience has an end."""
         self.client.send(get("/key", f"Content-Length: {LIMIT + 1}", method="POST"))
         self.client.received()
@@ -146,7 +146,7 @@ class BodyLimitTests(SiteTestCase):
 
 
 class MalformedTests(SiteTestCase):
-    def test_what_is_no_http(self) -> None:
+    def test_invalid_http_is_refused(self) -> None:
         """Every error is a problem in JSON, also those that Twisted answers itself."""
         odd = [
             b"hello\r\n\r\n",
@@ -336,7 +336,7 @@ class SlowClientTests(SiteTestCase):
 
 class ConnectionLimitTests(SiteTestCase):
     @pytest.mark.scenario("O6")
-    def test_one_too_many(self) -> None:
+    def test_a_connection_over_the_limit_is_refused(self) -> None:
         """Clients cannot use up the file descriptors that peers and files need: where all wait, the next is refused."""
         self.node.at_once = False
         others = [self.client, self.served.connect(), self.served.connect()]
@@ -354,7 +354,7 @@ class ConnectionLimitTests(SiteTestCase):
         self.assertEqual(200, self.answer(again)[0])
 
     @pytest.mark.scenario("O6")
-    def test_silent_clients_lock_nobody_out(self) -> None:
+    def test_idle_clients_do_not_lock_out_others(self) -> None:
         """A new request is answered. The longest idle connection is closed with the reason."""
         silent = [self.client, self.served.connect(), self.served.connect()]
         for _ in range(10):
@@ -370,7 +370,7 @@ class ConnectionLimitTests(SiteTestCase):
             silent.append(self.served.connect())
 
     @pytest.mark.scenario("O6", "O3")
-    def test_who_has_asked_stays_longer_than_who_never_did(self) -> None:
+    def test_unused_connections_are_closed_before_used_ones(self) -> None:
         """A pool of connections that are used now and then, while slow and silent strangers come and come."""
         for way in (get("/status"), get("/status", "Upgrade: h2c")):
             with self.subTest(way):
@@ -388,7 +388,7 @@ class ConnectionLimitTests(SiteTestCase):
                 for client in served.clients:
                     client.hang_up()
 
-    def test_of_those_who_have_asked_the_longest_silent_goes(self) -> None:
+    def test_the_longest_idle_connection_is_closed_first(self) -> None:
         """Not the one that connected first, which may be the busiest of all."""
         for way in (get("/status"), get("/status", "Upgrade: h2c")):
             with self.subTest(way):
@@ -403,7 +403,7 @@ class ConnectionLimitTests(SiteTestCase):
                 for client in served.clients:
                     client.hang_up()
 
-    def test_who_has_asked_stays_while_it_asks_again(self) -> None:
+    def test_an_active_connection_stays_open(self) -> None:
         """Its next request has come in part."""
         self.client.send(get("/status") + get("http://host/status")[:-2])
         self.answer()
@@ -413,7 +413,7 @@ class ConnectionLimitTests(SiteTestCase):
         self.client.send(b"\r\n")
         self.assertEqual(200, self.answer()[0])
 
-    def test_who_does_not_read_makes_room(self) -> None:
+    def test_a_client_that_does_not_read_is_closed_for_a_new_one(self) -> None:
         """Of what it has sent ahead nothing more is done."""
         self.node.put(Set(b"k", b"x" * 70_000))
         self.client.transport.is_slow_to_send = True
@@ -425,7 +425,7 @@ class ConnectionLimitTests(SiteTestCase):
         self.assertIn(b"too_many_connections", self.client.received())
         self.assertEqual([], self.node.asked)
 
-    def test_a_burst_gives_nobodys_place_away(self) -> None:
+    def test_a_burst_does_not_displace_other_connections(self) -> None:
         """Clients that connect in one turn of the reactor have perhaps asked, and it has not been read yet."""
         burst = [self.served.connect() for _ in range(4)]
         for client in burst[2:]:
@@ -580,7 +580,7 @@ class DrainTests(SiteTestCase):
         self.successResultOf(self.served.site.drained())
         self.assertTrue(self.client.is_closed)
 
-    def test_who_has_only_just_connected_is_told_when_it_asks(self) -> None:
+    def test_a_new_connection_gets_a_response_during_a_stop(self) -> None:
         """What it sends is on its way already: a connection that is closed at once would meet it with a reset."""
         for request in (get("/status"), post(b'{"a":"b"}'), post(b'{"a":"b"}')[:-1]):
             with self.subTest(request):
@@ -599,7 +599,7 @@ class DrainTests(SiteTestCase):
                 self.successResultOf(drained)
                 self.assertEqual([], served.clock.getDelayedCalls())
 
-    def test_who_has_only_just_connected_has_a_moment_and_no_longer(self) -> None:
+    def test_a_new_connection_has_a_short_grace_period(self) -> None:
         """It may be a pool's spare connection, which must not hold up the stop. One that is older never holds it up."""
         self.clock.advance(HTTP_GRACE_SECONDS)
         fresh = self.served.connect()
@@ -624,7 +624,7 @@ class DrainTests(SiteTestCase):
         self.served.site.drained()
         self.assertEqual(14, self.refused(503, "stopping")["error"]["grpc_code"])
 
-    def test_nobody_new_is_let_in(self) -> None:
+    def test_new_connections_are_refused(self) -> None:
         """Or the stop would never end."""
         self.node.at_once = False
         self.client.send(post(b'{"a":"b"}'))
@@ -635,7 +635,7 @@ class DrainTests(SiteTestCase):
         self.clock.advance(REFUSED_LINGER_SECONDS)
         self.assertEqual((True, 1), (late.is_closed, len(self.node.asked)))
 
-    def test_asked_twice(self) -> None:
+    def test_draining_twice_notifies_both_callers(self) -> None:
         """So is a caller that comes after the end."""
         self.node.at_once = False
         self.client.send(post(b'{"a":"b"}'))
@@ -654,7 +654,7 @@ class QuietTests(SiteTestCase):
         self.assertEqual(2_000, self.client.received().count(b"HTTP/1.1 200 OK"))
 
     @pytest.mark.scenario("O4")
-    def test_whoever_sends_ahead_takes_turns_with_the_others(self) -> None:
+    def test_a_pipelining_client_takes_turns_with_others(self) -> None:
         """A node that answered a thousand requests of one client in one go would have no time for others, nor for heartbeats.
 
         What counts is the time that they take, and not their number.
@@ -689,7 +689,7 @@ class QuietTests(SiteTestCase):
         self.assertGreater(counts[1], 0)
 
     @pytest.mark.scenario("O4")
-    def test_another_turn_is_no_reason_to_answer_who_does_not_read(self) -> None:
+    def test_a_new_turn_sends_nothing_to_a_client_that_does_not_read(self) -> None:
         """Its requests wait until it has read what is there."""
         clock = WorkingClock()
         served = Served(connections_count=3, clock=clock)
@@ -718,7 +718,7 @@ class QuietTests(SiteTestCase):
         self.assertEqual([], self.clock.getDelayedCalls())
         self.served.site.doStop()
 
-    def test_protocols(self) -> None:
+    def test_http_1_1_is_preferred_to_http_2(self) -> None:
         """Browsers and curl offer both. They must get HTTP/1.1, because HTTP/2 only serves the clients of etcd."""
         self.assertEqual([b"http/1.1"], self.served.site.acceptableProtocols())
         self.served.api.http2 = lambda stream: self.fail("unused")

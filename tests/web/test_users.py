@@ -22,7 +22,7 @@ def site() -> SharedUsers:
     return SharedUsers()
 
 
-def test_from_beginning_to_end(site: SharedUsers) -> None:
+def test_user_changes_apply_to_the_next_request(site: SharedUsers) -> None:
     """Added, changed, given another password, and removed; each counts for the next request."""
     assert 401 == site.login("bob", "sesame street")
     assert (201, DONE) == site.change("POST", "/v1/users", BOB)
@@ -53,7 +53,7 @@ def test_o11_no_secret_leaves_the_node(site: SharedUsers) -> None:
     assert password.encode() not in listed and tokens[0].encode() not in listed
 
 
-def test_tokens(site: SharedUsers) -> None:
+def test_a_user_can_have_several_tokens(site: SharedUsers) -> None:
     """For programs; several, so that one can be replaced without an interruption."""
     site.change("POST", "/v1/users", {"user": "bob", "role": "read"})
     tokens = [site.change("POST", "/v1/users/bob/tokens")[1]["token"] for _ in range(limits.USER_TOKENS_COUNT)]
@@ -71,7 +71,7 @@ def test_users_of_a_file_can_move_into_the_cluster(site: SharedUsers) -> None:
     assert [200, 200] == [site.login("bob", "sesame street"), site.ask("GET", "/v1/user", Authorization="Bearer t").status]
 
 
-def test_the_file_counts(site: SharedUsers) -> None:
+def test_the_user_file_takes_precedence(site: SharedUsers) -> None:
     """So a lost password does not lock out the operator. The answer tells that this node has another user with the name."""
     own = {"user": "admin", "is_in_file": True, "has_admin": True}
     assert (201, own) == site.change("POST", "/v1/users", {"user": "admin", "role": "read", "password": "another one"})
@@ -85,7 +85,7 @@ def test_the_file_counts(site: SharedUsers) -> None:
     assert [401, 200] == [site.login("admin", password) for password in ("sesame:street", "another one")]
 
 
-def test_the_last_admin(site: SharedUsers) -> None:
+def test_the_last_admin_is_protected(site: SharedUsers) -> None:
     """Without an admin, users can only be added through a file."""
     site.change("POST", "/v1/users", {**BOB, "role": "admin"})
     site.logins.replace({})
@@ -93,7 +93,7 @@ def test_the_last_admin(site: SharedUsers) -> None:
     assert (200, False) == (reply.status, reply.json()["has_admin"])
 
 
-def test_the_own_password(site: SharedUsers) -> None:
+def test_users_can_change_their_own_password(site: SharedUsers) -> None:
     """Every user may change it, except with a token alone: a stolen one would not end with its revocation."""
     site.change("POST", "/v1/users", BOB)
     body = b'{"password":"open sesame"}'
@@ -122,7 +122,7 @@ def test_the_own_password(site: SharedUsers) -> None:
         ("DELETE", "/b%C3%B6b", None, (404, "user_not_found")),
     ],
 )
-def test_refusals(site: SharedUsers, method: str, path: str, body: Any, answer: tuple[int, str]) -> None:
+def test_refusals_change_nothing_and_show_no_secret(site: SharedUsers, method: str, path: str, body: Any, answer: tuple[int, str]) -> None:
     """Nothing is changed, and no secret is repeated."""
     site.change("POST", "/v1/users", BOB)
     before = site.node.state_machine.state_hash()
@@ -131,7 +131,7 @@ def test_refusals(site: SharedUsers, method: str, path: str, body: Any, answer: 
     assert b"hunter22" not in reply.body
 
 
-def test_two_admins_at_once(site: SharedUsers) -> None:
+def test_the_second_of_two_concurrent_changes_fails(site: SharedUsers) -> None:
     """The second fails because the user has changed since it was read."""
     site.change("POST", "/v1/users", BOB)
     site.node.at_once = False

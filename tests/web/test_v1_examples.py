@@ -33,7 +33,7 @@ def is_of_users(path: str) -> bool:
 
 
 class ExampleTests(WireTestCase):
-    def test_all(self) -> None:
+    def test_examples_give_the_documented_responses(self) -> None:
         """In the order of the page, on one node, whose clock says that half of a lease's time is left.
 
         Another node has the users, and an admin in its file.
@@ -66,7 +66,7 @@ class ExampleTests(WireTestCase):
                 elif expected:
                     self.assertEqual(expected.encode(), reply.body)
 
-    def test_every_path_has_one(self) -> None:
+    def test_every_path_has_an_example(self) -> None:
         """Of each path and method under /v1, except the obvious ones."""
         asked = {(sent[0].split(" ")[0].encode(), sent[0].split(" ")[1].split("?")[0].encode()) for sent, _ in examples()}
         shown = {(method, self.served.api.find(method, path).path) for method, path in asked}

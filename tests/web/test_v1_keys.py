@@ -20,14 +20,14 @@ class ReadTests(WireTestCase):
         self.node.put(Set(b"a", b"1"))
         self.node.put(Set(b"a", b"2"))
 
-    def test_a_record(self) -> None:
+    def test_get_returns_the_record_and_its_etag(self) -> None:
         """All that the store knows of a key, and the tag that a later condition is made of."""
         reply = self.ask("GET", "/v1/kv/a")
         expected = {"key": "a", "value": "2", "create_revision": 1, "mod_revision": 2, "version": 2, "lease": None}
         self.assertEqual((200, expected), (reply.status, reply.json()))
         self.assertEqual(('"2"', "2", "3"), tuple(reply.headers[n] for n in ("etag", "x-hraft-revision", "x-hraft-term")))
 
-    def test_fresh_by_default(self) -> None:
+    def test_reads_are_linearizable_by_default(self) -> None:
         """Nothing is served before the node is certain to have all acknowledged writes."""
         self.node.is_fresh = False
         self.send("GET", "/v1/kv/a")
@@ -46,7 +46,7 @@ class ReadTests(WireTestCase):
         self.assertNotIn("outcome", reply.json())
         self.assert_stamped(reply)
 
-    def test_stale(self) -> None:
+    def test_a_stale_read_reports_its_age(self) -> None:
         """By choice, at once, from any node, and with how old it may be."""
         self.node.is_fresh = False
         for age_seconds, said in ((None, "unknown"), (0.25, "251")):
@@ -56,19 +56,19 @@ class ReadTests(WireTestCase):
         self.assertEqual([], self.node.asked)
         self.assertEqual(200, self.ask("GET", "/v1/kv/a?level=stale&max_lag=251").status)
 
-    def test_a_stale_answer_of_nothing(self) -> None:
+    def test_a_stale_read_of_a_missing_key_reports_its_age(self) -> None:
         """That a key is not there may be as old as any value, so its age is reported as well."""
         self.served.node.known_age_seconds = 0.25
         reply = self.ask("GET", "/v1/kv/missing?level=stale")
         self.assertEqual((404, "251"), (reply.status, reply.headers.get("x-hraft-age-ms")))
 
-    def test_levels(self) -> None:
+    def test_the_level_is_passed_to_the_node(self) -> None:
         """The default is the strongest level."""
         for query, level in (("", "linearizable"), ("?level=linearizable", "linearizable"), ("?level=lease", "lease")):
             self.ask("GET", f"/v1/kv/a{query}")
             self.assertEqual((ReadLevel(level),), self.node.asked[-1].arguments)
 
-    def test_too_stale(self) -> None:
+    def test_a_read_beyond_its_age_limit_fails(self) -> None:
         """A bound that is not kept is an error, and never an old value."""
         for age_seconds in (None, 0.25):
             self.served.node.known_age_seconds = age_seconds
@@ -107,12 +107,12 @@ class ReadTests(WireTestCase):
         self.node.put(Compact(first + 1))
         self.assertEqual(first, self.refused(410, "compacted", "GET", f"/v1/kv/a?revision={first - 1}")["oldest_revision"])
 
-    def test_missing(self) -> None:
+    def test_a_missing_key_is_an_error(self) -> None:
         """Not an empty value: it may have one."""
         self.refused(404, "key_not_found", "GET", "/v1/kv/b")
         self.refused(404, "key_not_found", "GET", "/v1/kv/b?raw&level=stale")
 
-    def test_raw(self) -> None:
+    def test_raw_returns_the_stored_bytes(self) -> None:
         """The bytes as they were stored, which no browser may take for a page."""
         self.node.put(Set(b"a", b"<script>\xff\0"))
         reply = self.ask("GET", "/v1/kv/a?raw")
@@ -122,7 +122,7 @@ class ReadTests(WireTestCase):
         )
         self.assertEqual({"raw": "PHNjcmlwdD7/AA=="}, {"raw": self.ask("GET", "/v1/kv/a").json()["value_base64"]})
 
-    def test_head(self) -> None:
+    def test_head_returns_only_the_headers(self) -> None:
         """All but the body, with its length."""
         get, head = self.ask("GET", "/v1/kv/a"), self.ask("HEAD", "/v1/kv/a")
         self.assertEqual((200, b"", get.headers["content-length"]), (head.status, head.body, head.headers["content-length"]))
@@ -145,7 +145,7 @@ class ReadTests(WireTestCase):
             self.assertEqual(200, self.ask("GET", "/v1/kv/a", If_None_Match=tags).status)
         self.refused(404, "key_not_found", "GET", "/v1/kv/b", If_None_Match="*")
 
-    def test_any_key(self) -> None:
+    def test_keys_are_percent_decoded_once(self) -> None:
         """Bytes, percent-decoded once; slashes and dots are nothing special."""
         for path, key in (
             ("a/b", b"a/b"),
@@ -166,14 +166,14 @@ class ReadTests(WireTestCase):
             reply = self.ask("GET", f"/v1/kv/{path}?raw")
             self.assertEqual((200, b"value of " + key), (reply.status, reply.body), path)
 
-    def test_no_key(self) -> None:
+    def test_invalid_keys_are_refused(self) -> None:
         """What cannot be a key is not looked up."""
         self.refused(400, "bad_key", "GET", "/v1/kv/")
         self.refused(400, "bad_key", "PUT", "/v1/kv/", b"x")
         self.refused(400, "bad_key", "GET", "/v1/kv/" + "a" * 1025)
         self.assertEqual([], self.node.asked)
 
-    def test_what_means_nothing(self) -> None:
+    def test_unknown_parameters_are_refused(self) -> None:
         """It would be missed by who sent it, so it is named and refused."""
         for path, word in (
             ("?levle=stale", "levle"),
@@ -204,7 +204,7 @@ class WriteTests(WireTestCase):
     def put(self, path: str, body: bytes = b"v", **headers: str) -> Any:
         return self.answered(200, "PUT", f"/v1/kv/{path}", body, **headers)
 
-    def test_put(self) -> None:
+    def test_put_returns_the_record_and_the_revision(self) -> None:
         """What the key has become, and the revision that the write made."""
         self.node.put(Set(b"other", b"x"))
         expected = {"key": "a", "revision": 2, "create_revision": 2, "version": 1, "lease": None}
@@ -216,7 +216,7 @@ class WriteTests(WireTestCase):
         self.assertEqual("/w==", self.put("%ff")["key_base64"])
         self.assertEqual(b"", self.ask("GET", "/v1/kv/a?raw").body if self.put("a", b"") else None)
 
-    def test_previous(self) -> None:
+    def test_the_previous_record_is_returned_on_request(self) -> None:
         """The response has the record or its absence, but only if the client asked for it."""
         self.assertNotIn("prev", self.put("a", b"1"))
         self.assertIsNone(self.put("b?prev")["prev"])
@@ -225,7 +225,7 @@ class WriteTests(WireTestCase):
         deleted = self.answered(200, "DELETE", "/v1/kv/a?prev=1")
         self.assertEqual({"deleted": 1, "revision": 4, "prev": {**prev, "value": "2", "mod_revision": 3, "version": 2}}, deleted)
 
-    def test_if_match(self) -> None:
+    def test_if_match_requires_the_current_revision(self) -> None:
         """Only over the revision that the client has seen; else nothing is done, and the current record is returned."""
         self.put("a", b"1")
         problem = self.refused(412, "condition_failed", "PUT", "/v1/kv/a", b"2", If_Match='"7"')
@@ -237,7 +237,7 @@ class WriteTests(WireTestCase):
             self.assertIsNone(self.refused(412, "condition_failed", "PUT", "/v1/kv/b", b"2", If_Match=condition)["current"])
         self.assertEqual(b"3", self.ask("GET", "/v1/kv/a?raw").body)
 
-    def test_if_none_match(self) -> None:
+    def test_if_none_match_only_creates(self) -> None:
         """Only the first of several who want to create a key does."""
         self.assertEqual(1, self.put("a", b"1", If_None_Match="*")["revision"])
         problem = self.refused(412, "condition_failed", "PUT", "/v1/kv/a", b"2", If_None_Match="*")
@@ -249,7 +249,7 @@ class WriteTests(WireTestCase):
         problem = self.refused(412, "condition_failed", "DELETE", "/v1/kv/%ff", If_Match='"9"')
         self.assertEqual(("/w==", "/g=="), (problem["current"]["key_base64"], problem["current"]["value_base64"]))
 
-    def test_conditions_that_nobody_knows(self) -> None:
+    def test_unknown_conditions_are_refused(self) -> None:
         """A condition that was passed over would be a write that should not have been."""
         for name, value in (
             ("If_Match", 'W/"3"'),
@@ -289,7 +289,7 @@ class WriteTests(WireTestCase):
         self.assertEqual("not done", problem["outcome"])
         self.assertEqual(2, self.node.state_machine.revision)
 
-    def test_a_lease(self) -> None:
+    def test_a_key_is_attached_only_to_an_existing_lease(self) -> None:
         """A key says what it ends with, and is not attached to what does not exist."""
         self.node.put(GrantLease(60))
         self.assertEqual(1, self.put("a?lease=1")["lease"])
@@ -299,7 +299,7 @@ class WriteTests(WireTestCase):
         for number in ("0", "-1", "x", "9" * 19, ""):
             self.refused(400, "bad_request", "PUT", f"/v1/kv/b?lease={number}", b"x")
 
-    def test_a_time_to_live(self) -> None:
+    def test_a_ttl_gives_the_key_its_own_lease(self) -> None:
         """The key has a lease of its own, which ends when the key is set again."""
         lease = self.put("a?ttl=60&prev")["lease"]
         self.assertEqual(
@@ -312,7 +312,7 @@ class WriteTests(WireTestCase):
         self.served.node.feature_level = 0
         self.refused(503, "upgrade_needed", "PUT", "/v1/kv/a?ttl=60", b"x")
 
-    def test_the_largest(self) -> None:
+    def test_values_are_limited_by_the_body_size(self) -> None:
         """A value can have any bytes, up to the limit of a body; more is refused before it is read."""
         self.put("a", b"\x01" * limits.REQUEST_BODY_BYTES)
         self.assertEqual(limits.REQUEST_BODY_BYTES, len(self.ask("GET", "/v1/kv/a?raw").body))
@@ -321,7 +321,7 @@ class WriteTests(WireTestCase):
         self.assertEqual(413, self.reply().status)
 
     @pytest.mark.scenario("C4", "C5")
-    def test_outcomes(self) -> None:
+    def test_errors_state_the_outcome(self) -> None:
         """An unknown outcome is reported as unknown."""
         self.node.at_once = False
         self.send("PUT", "/v1/kv/a", b"x")
@@ -351,7 +351,7 @@ class FollowerTests(WireTestCase):
         )
         self.assertEqual(0, self.node.state_machine.revision)
 
-    def test_redirect(self) -> None:
+    def test_writes_are_redirected_on_request(self) -> None:
         """The redirect to the leader keeps all parameters."""
         paths = {"PUT": "/v1/kv/%ff?prev&redirect", "DELETE": "/v1/kv?prefix=a&redirect", "POST": "/v1/leases?redirect"}
         for method, path in paths.items():
@@ -370,7 +370,7 @@ class FollowerTests(WireTestCase):
         self.refused(503, "no_leader", "PUT", "/v1/kv/a?redirect", b"x")
         self.assertEqual([], self.node.asked)
 
-    def test_no_header_of_anybody_else(self) -> None:
+    def test_no_foreign_headers_are_sent(self) -> None:
         """What a peer says of itself cannot add a header."""
         self.node.known_leader = ToldLeader(node_id="n\r\nX-Evil: 1", http_address="h:1\r\nX-Evil: 1")
         for path in ("/v1/kv/a?redirect", "/v1/kv/a"):

@@ -14,14 +14,14 @@ from hraft.raft.types import FollowerStatus
 
 
 class LeaseTests(WireTestCase):
-    def test_grant(self) -> None:
+    def test_grant_returns_the_lease_and_its_location(self) -> None:
         """Made, and where it is."""
         reply = self.ask("POST", "/v1/leases", b'{"ttl":60}')
         self.assertEqual((201, {"id": 1, "ttl": 60}, "/v1/leases/1"), (reply.status, reply.json(), reply.headers["location"]))
         expected = {"id": 1, "ttl": 60, "remaining": 30.0, "keys": [], "keys_count": 0}
         self.assertEqual(expected, self.answered(200, "GET", "/v1/leases/1"))
 
-    def test_bad_bodies(self) -> None:
+    def test_an_invalid_ttl_is_refused(self) -> None:
         """A time that is none makes no lease."""
         for ttl in (b"0", b"31536001", b"1.5", b'"1"', b'1,"x":1', b"[" * 10**5, b""):
             self.refused(400, "bad_body", "POST", "/v1/leases", b'{"ttl":%b}' % ttl)
@@ -30,7 +30,7 @@ class LeaseTests(WireTestCase):
             self.assertEqual("not done", problem["outcome"])
         self.assertEqual([], self.node.asked)
 
-    def test_too_many(self) -> None:
+    def test_leases_are_limited(self) -> None:
         """A limit of the store's, which every node sees alike."""
         with mock.patch.object(limits, "LEASES_COUNT", 1):
             self.answered(201, "POST", "/v1/leases", b'{"ttl":60}')
@@ -41,14 +41,14 @@ class LeaseTests(WireTestCase):
         self.served.lease_clock.keep_alive = lambda lease: fail(ReadFailed("the leader changed"))  # type: ignore[method-assign]
         self.assertEqual("not done", self.refused(503, "read_failed", "POST", "/v1/leases/1/keepalive")["outcome"])
 
-    def test_keep_alive(self) -> None:
+    def test_keep_alive_returns_the_remaining_time(self) -> None:
         """The clock is asked, and says what is left."""
         self.node.put(GrantLease(60))
         self.assertEqual({"id": 1, "ttl": 60, "remaining": 60.0}, self.answered(200, "POST", "/v1/leases/1/keepalive"))
         self.assertEqual([1], self.served.lease_clock.kept)
         self.refused(404, "lease_not_found", "POST", "/v1/leases/2/keepalive")
 
-    def test_keys(self) -> None:
+    def test_keys_of_a_lease_are_listed_in_order(self) -> None:
         """Those that end with it, in order; not as many as it likes."""
         self.node.put(GrantLease(60))
         self.node.put(Transaction(then=(Put(b"b", b"", 1), Put(b"a", b"", 1), Put(b"\xff", b"", 1))))
@@ -68,7 +68,7 @@ class LeaseTests(WireTestCase):
         self.node.asked[-1].answer.callback(2)
         self.assertEqual(404, self.reply().status)
 
-    def test_list(self) -> None:
+    def test_leases_are_listed_in_pages(self) -> None:
         """By page, as keys."""
         for index in (3, 5, 9):
             self.node.put_line(index, encode_command(GrantLease(index)))
@@ -80,7 +80,7 @@ class LeaseTests(WireTestCase):
         self.assertEqual(last, self.answered(200, "GET", "/v1/leases?limit=1&after=5"))
         self.refused(400, "bad_request", "GET", "/v1/leases?after=x")
 
-    def test_revoke(self) -> None:
+    def test_revoke_deletes_the_keys_in_one_revision(self) -> None:
         """Its keys go with it, as one change."""
         self.node.put(GrantLease(60))
         self.node.put(Transaction(then=(Put(b"b", b"", 1), Put(b"a", b"", 1))))
@@ -98,7 +98,7 @@ class LeaseTests(WireTestCase):
         self.assertEqual({"deleted": keys_count, "revision": revision + 3}, answer)
         self.assertEqual(0, self.node.state_machine.count())
 
-    def test_names(self) -> None:
+    def test_lease_ids_are_numbers(self) -> None:
         """A lease is a number."""
         for name in ("x", "0", "-1", "1.0", "9" * 19, "%31"):
             for method, path in (("GET", ""), ("DELETE", ""), ("POST", "/keepalive")):
@@ -116,7 +116,7 @@ class SessionTests(WireTestCase):
         self.refused(409, "session_expired", "PUT", "/v1/kv/a", b"2", Idempotency_Key="1/2")
         self.refused(400, "bad_request", "DELETE", "/v1/sessions/x")
 
-    def test_every_write_once(self) -> None:
+    def test_every_write_is_executed_once(self) -> None:
         """Each is done once and answered alike, despite writes in between; another under the same number is a mistake."""
         self.node.put(OpenSession())
         self.node.put_line(2, encode_command(GrantLease(9)))
@@ -155,7 +155,7 @@ class SessionTests(WireTestCase):
 
 
 class ClusterTests(WireTestCase):
-    def test_on_the_leader(self) -> None:
+    def test_the_leader_reports_the_progress_of_members(self) -> None:
         """How far each member is, which only the leader knows."""
         self.node.followers = {"node1": FollowerStatus(7, 8, "replicate", 3), "node2": FollowerStatus(0, 1, "probe", 100)}
         cluster = self.answered(200, "GET", "/v1/cluster")
@@ -202,7 +202,7 @@ class ClusterTests(WireTestCase):
             cluster["members"],
         )
 
-    def test_elsewhere(self) -> None:
+    def test_a_follower_reports_only_leader_and_members(self) -> None:
         """A follower knows who leads and who is a member, and claims no more."""
         self.node.leads, self.node.known_leader = False, ToldLeader()
         cluster = self.answered(200, "GET", "/v1/cluster")
@@ -212,7 +212,7 @@ class ClusterTests(WireTestCase):
         self.node.known_leader = None
         self.assertIsNone(self.answered(200, "GET", "/v1/cluster")["leader"])
 
-    def test_status(self) -> None:
+    def test_status_includes_the_store(self) -> None:
         """As /status, and what the store has; null while nothing is known of its age."""
         self.node.put(GrantLease(60))
         self.node.put(Set(b"a", b"1"))

@@ -23,13 +23,13 @@ class ListingTests(WireTestCase):
         page = self.answered(200, "GET", f"/v1/kv?{query}")
         return [record.get("key", record.get("key_base64")) for record in page["kvs"]]
 
-    def test_records(self) -> None:
+    def test_records_are_listed_in_byte_order(self) -> None:
         """Each has the same form as a single key."""
         page = self.answered(200, "GET", "/v1/kv?prefix=b/&limit=1")
         record = {"key": "b/1", "value": "vb/1", "create_revision": 1, "mod_revision": 1, "version": 1, "lease": None}
         self.assertEqual({"kvs": [record], "next": "b/1", "count": 3, "revision": 1}, page)
 
-    def test_ranges(self) -> None:
+    def test_ranges_are_selected_by_prefix_or_bounds(self) -> None:
         """A prefix, or from a start on and before an end; nothing is all."""
         odd = "Yi//"
         for query, expected in (
@@ -48,7 +48,7 @@ class ListingTests(WireTestCase):
         ):
             self.assertEqual(expected, self.keys(query), query)
 
-    def test_pages(self) -> None:
+    def test_pages_contain_each_key_once(self) -> None:
         """`next` leads through all keys, each once, with any bytes in them."""
         seen, after = [], ""
         for _ in range(2):
@@ -61,7 +61,7 @@ class ListingTests(WireTestCase):
         self.assertEqual("Yi//", page["next_base64"])
         self.assertEqual(["c"], self.keys("after=b/%ff"))
 
-    def test_less(self) -> None:
+    def test_only_requested_fields_are_sent(self) -> None:
         """Only what is wanted is sent."""
         page = self.answered(200, "GET", "/v1/kv?keys_only&limit=1")
         self.assertEqual([{"key": "a", "create_revision": 1, "mod_revision": 1, "version": 1, "lease": None}], page["kvs"])
@@ -80,7 +80,7 @@ class ListingTests(WireTestCase):
         with mock.patch.object(limits, "PAGE_BYTES", 450):
             self.assertEqual(3, len(self.keys("prefix=x/&keys_only")))
 
-    def test_freshness(self) -> None:
+    def test_consistency_levels_apply_to_ranges(self) -> None:
         """As for one key."""
         self.node.is_fresh = False
         self.served.node.known_age_seconds = 0.1
@@ -91,7 +91,7 @@ class ListingTests(WireTestCase):
         self.node.asked[-1].answer.callback(1)
         self.assertEqual(200, self.reply().status)
 
-    def test_refusals(self) -> None:
+    def test_contradictory_parameters_are_refused(self) -> None:
         """What contradicts itself means something else than it says."""
         for query in ("prefix=a&start=b", "prefix=a&end=b", "start=b&end=b", "start=c&end=b", "key=a"):
             self.refused(400, "bad_request", "GET", f"/v1/kv?{query}")
@@ -103,7 +103,7 @@ class ListingTests(WireTestCase):
 
 
 class DeletingTests(WireTestCase):
-    def test_a_prefix(self) -> None:
+    def test_a_prefix_is_deleted_in_one_revision(self) -> None:
         """All of it at one revision."""
         self.node.put(SetMany(((b"a", b""), (b"b/1", b""), (b"b/2", b""))))
         reply = self.ask("DELETE", "/v1/kv?prefix=b/")
@@ -111,7 +111,7 @@ class DeletingTests(WireTestCase):
         self.assertEqual({"deleted": 0, "revision": 2}, self.answered(200, "DELETE", "/v1/kv?start=b&end=c"))
         self.assertEqual({"deleted": 1, "revision": 3}, self.answered(200, "DELETE", "/v1/kv?all"))
 
-    def test_all_only_when_said(self) -> None:
+    def test_deleting_all_keys_needs_confirmation(self) -> None:
         """A forgotten parameter must not empty a store."""
         for query in ("", "?prefix=", "?start=", "?start=&end=", "?end=", "?prefix=&all=false"):
             problem = self.refused(400, "bad_request", "DELETE", f"/v1/kv{query}")
@@ -120,7 +120,7 @@ class DeletingTests(WireTestCase):
         self.refused(400, "bad_request", "DELETE", "/v1/kv?prefix=a", If_Match="*")
         self.assertEqual([], self.node.asked)
 
-    def test_too_many(self) -> None:
+    def test_deleting_too_many_keys_is_refused(self) -> None:
         """An entry is carried out in one go, and all clients wait for it."""
         self.node.put(SetMany(((b"a", b""), (b"b", b""), (b"c", b""))))
         with mock.patch.object(limits, "DELETE_KEYS_COUNT", 2):

@@ -41,14 +41,14 @@ class DescriptionTests(WireTestCase):
         for code in ("key_not_found", "condition_failed", "lease_not_found", "too_many_keys", "too_stale", "compacted"):
             self.assertIn(code, text)
 
-    def test_what_is_always_told(self) -> None:
+    def test_fields_that_are_always_present_are_required(self) -> None:
         """A member that always comes is required, so that a checker misses it; one that may be in base64 instead is not."""
         schemas = self.document["components"]["schemas"]
         self.assertEqual(["create_revision", "mod_revision", "version", "lease"], schemas["RecordDocument"]["required"])
         self.assertEqual(["kvs", "count", "revision"], schemas["PageDocument"]["required"])
         self.assertEqual([], schemas["PutBody"].get("required", []))
 
-    def test_references_lead_somewhere(self) -> None:
+    def test_all_references_resolve(self) -> None:
         """No schema is named that is not there."""
         named = set(re.findall(r"#/components/schemas/(\w+)", str(self.document)))
         self.assertEqual(set(), named - set(self.document["components"]["schemas"]))
@@ -96,7 +96,7 @@ class _Node:
 class ConformanceTests(TestCase):
     """schemathesis sends requests that the document allows, and many that it does not."""
 
-    def test_whatever_is_asked(self) -> None:
+    def test_responses_conform_to_the_document(self) -> None:
         """No defect, no status and no type that the document does not know, and no answer of another shape."""
         schemathesis = pytest.importorskip("schemathesis")
         from schemathesis import checks as known

@@ -28,7 +28,7 @@ class TransactionTests(WireTestCase):
         self.assertEqual([], self.node.asked)
         return problem
 
-    def test_all_results(self) -> None:
+    def test_results_are_returned_in_order(self) -> None:
         """What each operation gave, in order; those that read see those before them."""
         self.node.put(Set(b"b", b"\xff"))
         reply = self.ask(
@@ -118,7 +118,7 @@ class TransactionTests(WireTestCase):
             self.bad(400, "bad_request", {"else": [{"delete": every}]})
         self.assertEqual([{"delete": {"deleted": 0}}], self.txn(then=[{"delete": {"prefix": "", "all": True}}])["results"])
 
-    def test_branches(self) -> None:
+    def test_a_failed_comparison_selects_the_other_branch(self) -> None:
         """If one comparison fails the other list is done."""
         for relation, version, succeeded in (("=", 0, True), ("=", 0, False), (">", 0, True), ("!=", 2, False), ("<", 3, True)):
             compare = {"key": "a", "target": "version", "op": relation, "version": version}
@@ -143,11 +143,11 @@ class TransactionTests(WireTestCase):
         ):
             self.assertEqual(succeeded, self.txn(compare=[compare])["succeeded"], compare)
 
-    def test_nothing(self) -> None:
+    def test_an_empty_transaction_changes_nothing(self) -> None:
         """An empty transaction is done, and changes nothing."""
         self.assertEqual({"succeeded": True, "revision": 0, "results": []}, self.txn())
 
-    def test_a_lease(self) -> None:
+    def test_a_put_needs_its_lease_to_exist(self) -> None:
         """A key is attached, or nothing is done at all."""
         self.node.put(GrantLease(60))
         [result] = self.txn(then=[{"put": {"key": "a", "value": "", "lease": 1}}])["results"]
@@ -156,7 +156,7 @@ class TransactionTests(WireTestCase):
         self.refused(404, "lease_not_found", "POST", "/v1/txn", body)
         self.assertEqual(1, self.node.state_machine.revision)
 
-    def test_what_is_no_transaction(self) -> None:
+    def test_invalid_transactions_are_refused(self) -> None:
         """Half understood, it would be half done."""
         target = {"key": "a", "target": "version"}
         for body in (
@@ -196,7 +196,7 @@ class TransactionTests(WireTestCase):
         ):
             self.bad(400, "bad_body", body)
 
-    def test_keys_that_cannot_be(self) -> None:
+    def test_invalid_keys_are_refused(self) -> None:
         """As everywhere: 1 to 1,024 bytes."""
         for key in ("", "k" * 1025):
             self.bad(400, "bad_key", {"then": [{"put": {"key": key, "value": ""}}]})
@@ -205,7 +205,7 @@ class TransactionTests(WireTestCase):
         self.bad(400, "bad_key", {"then": [{"get": {"prefix": "k" * 1025}}]})
         self.bad(400, "bad_request", {"then": [{"get": {"start": "b", "end": "a"}}]})
 
-    def test_limits(self) -> None:
+    def test_comparisons_and_operations_are_limited(self) -> None:
         """128 of each, and no more; refused before it is proposed."""
         get, compare = {"get": {"key": "a"}}, {"key": "a", "target": "version", "version": 0}
         for name, one in (("compare", compare), ("then", get), ("else", get)):
@@ -224,14 +224,14 @@ class TransactionTests(WireTestCase):
         self.bad(422, "too_many_operations", {"then": [{"txn": {"then": [delete] * 100}}] * 50})
         self.assertEqual(1, len(self.txn(**deep["then"][0]["txn"])["results"]))
 
-    def test_twice_in_a_branch(self) -> None:
+    def test_a_key_is_written_once_per_branch(self) -> None:
         """Which of the two would a watcher receive? In different branches there is no such question."""
         for other in (A, {"delete": {"key": "a"}}, {"delete": {"prefix": "", "all": True}}):
             self.bad(422, "key_written_twice", {"then": [A, other]})
             self.bad(422, "key_written_twice", {"else": [other, A]})
         self.txn(**{"then": [A], "else": [A]})
 
-    def test_too_much(self) -> None:
+    def test_a_refused_transaction_changes_nothing(self) -> None:
         """What the store refuses, as one; nothing of it is done."""
         for key in (b"x", b"y", b"z"):
             self.node.put(Set(key, b"1"))
@@ -350,7 +350,7 @@ class RepeatedNamesTests(WireTestCase):
 
 class ModelTests(WireTestCase):
     @given(st.lists(st.tuples(_compares, _branches, _branches), min_size=1, max_size=6))
-    def test_any_transactions(self, transactions: list[Any]) -> None:
+    def test_transactions_match_the_model(self, transactions: list[Any]) -> None:
         """For any comparisons and operations, the results and the final state match the model."""
         self.setUp()
         model = Model()

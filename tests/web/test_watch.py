@@ -86,7 +86,7 @@ class WatchTestCase(SynchronousTestCase):
 class StreamTests(WatchTestCase):
     """What a client reads."""
 
-    def test_events(self) -> None:
+    def test_changes_are_sent_as_server_sent_events(self) -> None:
         """As the HTML standard has them: a browser's EventSource needs no more."""
         self.node.put(put("other"))
         client = self.watch("?key=a")
@@ -119,7 +119,7 @@ class StreamTests(WatchTestCase):
             self.watch("", f"Accept: {accept}")
             self.assertIn(b"Content-Type: " + expected, self.head, accept)
 
-    def test_lines(self) -> None:
+    def test_changes_are_sent_as_json_lines(self) -> None:
         """For clients that read line by line: the same, with the kind inside."""
         client = self.watch("?prefix=a", LINES)
         self.node.change(put("a"))
@@ -153,7 +153,7 @@ class StreamTests(WatchTestCase):
             self.node.change(put_many(a="1", b="1", c="1", d="1"))
             self.assertEqual((query, [f"{key}=1" for key in seen]), (query, told(self.received(client))[-1][1]))
 
-    def test_the_past_on_request(self) -> None:
+    def test_a_watch_can_start_at_a_past_revision(self) -> None:
         """By `since`; `Last-Event-ID`, which a browser sends by itself when it connects again, is newer and wins."""
         self.node.change(put("a", "1"), put("a", "2"), put("a", "3"))
         for query, headers, seen in (
@@ -165,7 +165,7 @@ class StreamTests(WatchTestCase):
             client = self.watch(query, *headers)
             self.assertEqual((query, seen), (query, [revision for revision, _ in told(self.received(client))]))
 
-    def test_silence_is_told(self) -> None:
+    def test_an_idle_watch_gets_progress_messages(self) -> None:
         """Proxies close what is silent, and clients want to know that they are connected."""
         client = self.watch("?key=a")
         self.received(client)
@@ -219,7 +219,7 @@ class BeginningTests(WatchTestCase):
         self.settle()
         self.assertEqual([(2, ["b=1"])], told(unchunked(client.received().partition(b"\r\n\r\n")[2])[0]))
 
-    def test_says_what_is_wrong(self) -> None:
+    def test_invalid_parameters_are_named(self) -> None:
         """Nothing is guessed, and what is not known is named."""
         long = "x" * (limits.KEY_BYTES + 1)
         for query, code, named in (
@@ -241,20 +241,20 @@ class BeginningTests(WatchTestCase):
         self.refused("/v1/watch", 400, "bad_revision", "Last-Event-ID: x")
         self.refused("/v1/watch", 405, "method_not_allowed", method="DELETE")
 
-    def test_says_that_it_is_too_late(self) -> None:
+    def test_a_compacted_revision_is_refused(self) -> None:
         """With the revision from which on it is not: the client must read the keys again."""
         self.node.state_machine = KeyValueStore(StoreLimits(history_events_count=2))
         self.node.change(*(put("a", str(number)) for number in range(5)))
         self.assertEqual(3, self.refused("/v1/watch?since=2", 410, "compacted")["oldest_revision"])
 
-    def test_says_when_the_leader_cannot_be_asked(self) -> None:
+    def test_a_watch_fails_if_the_leader_is_unreachable(self) -> None:
         """As a linearizable read would."""
         client = self.served.connect()
         client.send(get("/v1/watch"))
         self.node.asked[0].answer.errback(ReadFailed("no majority answers"))
         self.assertIn(b'"read_failed"', client.received())
 
-    def test_leaves_places_to_others(self) -> None:
+    def test_watches_leave_connections_for_other_requests(self) -> None:
         """Watchers hold their connections; other clients must find one."""
         self.served = Served(connections_count=4)
         self.node = self.served.node
@@ -269,7 +269,7 @@ class EndTests(WatchTestCase):
     def watchers(self) -> int:
         return self.served.watchers_count
 
-    def test_hanging_up_ends_it(self) -> None:
+    def test_a_disconnect_ends_the_watch(self) -> None:
         """At once, whether it has begun or not."""
         client = self.watch()
         client.hang_up()
@@ -278,7 +278,7 @@ class EndTests(WatchTestCase):
         waiting.hang_up()
         self.assertEqual((0, True), (self.watchers(), self.node.asked[-1].is_cancelled))
 
-    def test_a_stop_says_so(self) -> None:
+    def test_a_stop_ends_the_watch_with_a_reason(self) -> None:
         """And does not wait: the client goes on at another node."""
         client = self.watch()
         drained = self.served.site.drained()
@@ -286,7 +286,7 @@ class EndTests(WatchTestCase):
         self.assertEqual(("stopping", True, True), (messages(body)[-1]["code"], is_whole, client.is_closed))
         self.successResultOf(drained)
 
-    def test_a_node_without_a_leader_says_so(self) -> None:
+    def test_a_missing_leader_is_reported(self) -> None:
         """In the formats of /v1 and of etcd, and before a watch begins."""
         client = self.watch()
         self.node.told_leaderless_seconds = limits.WATCH_LEADERLESS_SECONDS
@@ -304,7 +304,7 @@ class EndTests(WatchTestCase):
         self.assertIn(b'"stopping"', client.received())
         self.successResultOf(drained)
 
-    def test_who_does_not_read_costs_a_buffer_and_then_nothing(self) -> None:
+    def test_a_stalled_client_is_buffered_and_then_disconnected(self) -> None:
         """Memory is bounded for any writes and any number of stalled clients; and after a while they are cut off."""
         client = self.watch()
         client.transport.is_slow_to_send = True

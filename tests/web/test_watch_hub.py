@@ -36,14 +36,14 @@ class HubTestCase(SynchronousTestCase):
 class TellingTests(HubTestCase):
     """Clients that read."""
 
-    def test_the_first_message_says_from_where(self) -> None:
+    def test_the_first_message_has_the_start_revision(self) -> None:
         """A client that is cut off before anything happens knows from where to go on, too."""
         change(self.watched.store, put("a"), put("b"))
         for since, revision in ((None, 2), (1, 1), (0, 0), (2, 2)):
             first = messages(self.watched.watch(since=since).data)[0]
             self.assertEqual({"type": "progress", "revision": revision}, first)
 
-    def test_tells_what_comes_after_now(self) -> None:
+    def test_sends_only_new_changes(self) -> None:
         """And nothing of what was."""
         change(self.watched.store, put("a"))
         stream = self.watched.watch()
@@ -52,7 +52,7 @@ class TellingTests(HubTestCase):
         self.watched.settle()
         self.assertEqual([(2, ["a=2"]), (3, ["b=1"]), (4, ["-a"])], told(stream.data))
 
-    def test_tells_what_came_after_a_revision(self) -> None:
+    def test_sends_changes_after_a_revision(self) -> None:
         """This is how a client goes on after it was cut off, at any node."""
         change(self.watched.store, put("a"), put("b"), put("c"))
         stream = self.watched.watch(since=1)
@@ -60,7 +60,7 @@ class TellingTests(HubTestCase):
         self.watched.settle()
         self.assertEqual([(2, ["b=1"]), (3, ["c=1"]), (4, ["d=1"])], told(stream.data))
 
-    def test_tells_what_is_in_view(self) -> None:
+    def test_sends_only_matching_keys(self) -> None:
         """One key is no prefix, and a prefix is not its neighbour."""
         key, prefix, some = (self.watched.watch(view) for view in (A_KEY, PREFIX, WatchFilter(b"b", b"c")))
         self.watched.change(put("a"), put("aa"), put("b"), put("b/"), put("b/x"), put("b0"), put("c"))
@@ -77,7 +77,7 @@ class TellingTests(HubTestCase):
         self.assertEqual([(1, ["a=1", "b=2", "c=3"])], told(stream.data))
         self.assertEqual([(1, ["a=1"])], told(of_one.data))
 
-    def test_tells_what_was_before(self) -> None:
+    def test_sends_previous_records_on_request(self) -> None:
         """To whom has asked, and for deletions too; null where there was nothing."""
         asked, not_asked = self.watched.watch(WatchFilter(b"", b"", True)), self.watched.watch()
         self.watched.change(put("a"), put("a", "2"), delete("a"))
@@ -108,7 +108,7 @@ class TellingTests(HubTestCase):
         self.assertEqual([7], [number for number, stream in enumerate(streams) if told(stream.data)])
         self.assertEqual([], seen)
 
-    def test_a_late_comer_is_told_nothing_twice(self) -> None:
+    def test_a_new_watcher_gets_no_duplicates(self) -> None:
         """It comes between a change and the turn in which the others are served."""
         first = self.watched.watch()
         self.watched.change(put("a"))
@@ -119,7 +119,7 @@ class TellingTests(HubTestCase):
         self.assertEqual([(2, ["b=1"])], told(second.data))
         self.assertEqual([(1, ["a=1"]), (2, ["b=1"])], told(third.data))
 
-    def test_telling_takes_no_more_than_half_of_the_time(self) -> None:
+    def test_sending_takes_at_most_half_of_the_time(self) -> None:
         """A thousand watchers of what changes all the time must not keep a leader from its heartbeats."""
         stream = self.watched.watch()
         self.patch(stream, "send", lambda data: self.watched.clock.advance(0.03))
@@ -172,7 +172,7 @@ class SlowTests(HubTestCase):
 
         return encode_slowly
 
-    def test_nothing_is_sent_to_who_does_not_read(self) -> None:
+    def test_nothing_is_sent_to_a_stalled_watcher(self) -> None:
         """And nothing is kept for it: when it reads again, all comes from the history."""
         slow, fast = self.watched.watch(room_bytes=100), self.watched.watch()
         for number in range(20):
@@ -186,7 +186,7 @@ class SlowTests(HubTestCase):
         self.assertEqual(expected(list(self.watched.store.changes_after(0))), told(slow.data))
         self.assertEqual(told(fast.data), told(slow.data))
 
-    def test_who_caught_up_is_told_with_the_others(self) -> None:
+    def test_a_watcher_that_caught_up_is_served_with_the_others(self) -> None:
         """It receives no duplicates at the transition."""
         slow = self.watched.watch(room_bytes=200)
         self.watched.change(*(put("a", str(number)) for number in range(5)))
@@ -211,7 +211,7 @@ class SlowTests(HubTestCase):
         self.watched.settle()
         self.assertEqual([(3, ["c=1"])], told(slow.data))
 
-    def test_who_catches_up_waits_for_the_others(self) -> None:
+    def test_a_watcher_that_catches_up_waits_for_the_others(self) -> None:
         """It does not get changes before the others, nor does it keep the reactor busy until then."""
         slow, fast = self.watched.watch(room_bytes=1), self.watched.watch()
         send = fast.send
@@ -226,7 +226,7 @@ class SlowTests(HubTestCase):
         self.watched.clock.advance(1)
         self.assertEqual([(1, ["a=1"]), (2, ["b=1"])], told(slow.data))
 
-    def test_who_does_not_read_at_all_is_cut_off(self) -> None:
+    def test_a_stalled_watcher_is_disconnected(self) -> None:
         """It holds a place that others want. It may come back, and receives the reason."""
         slow, fast = self.watched.watch(room_bytes=1), self.watched.watch()
         self.watched.clock.pump([1.0] * (int(limits.WATCH_UNREAD_SECONDS) - 1))
@@ -234,7 +234,7 @@ class SlowTests(HubTestCase):
         self.watched.clock.pump([1.0, 1.0])
         self.assertEqual(("too_slow", 1, None), (slow.reason, len(self.watched.hub), fast.ended_with))
 
-    def test_time_begins_anew_when_it_reads(self) -> None:
+    def test_reading_resets_the_stall_timeout(self) -> None:
         """Slow is not dead."""
         slow = self.watched.watch(room_bytes=1)
         for number in range(5):
@@ -244,7 +244,7 @@ class SlowTests(HubTestCase):
             self.watched.settle()
         self.assertIsNone(slow.ended_with)
 
-    def test_who_is_too_far_behind_is_cut_off(self) -> None:
+    def test_a_watcher_too_far_behind_is_disconnected(self) -> None:
         """Its next change is no longer in the history, and a gap would be worse than an end."""
         self.watched = Watched(store(remembers_count=3))
         slow = self.watched.watch(room_bytes=1)
@@ -256,7 +256,7 @@ class SlowTests(HubTestCase):
         self.assertEqual(("compacted", 2), (slow.reason, messages(slow.ended_with or b"")[0]["oldest_revision"]))
         self.assertEqual([], told(slow.data))
 
-    def test_the_history_is_told_in_portions(self) -> None:
+    def test_the_history_is_sent_in_portions(self) -> None:
         """Of a long history no more is sent at once than a portion, and a turn of the reactor is not spent on one client."""
         change(self.watched.store, *(put("a", "x" * 1000) for _ in range(3000)))
         stream = self.watched.watch(since=0)
@@ -269,7 +269,7 @@ class SlowTests(HubTestCase):
         self.assertLess(max(sent), limits.WATCH_PORTION_BYTES + 2000)
         self.assertEqual(list(range(1, 3001)), [revision for revision, _ in told(stream.data)])
 
-    def test_a_portion_is_a_portion(self) -> None:
+    def test_a_stalled_watcher_gets_about_one_portion(self) -> None:
         """However much happens in one turn, a client that does not read is sent little more than a portion of it."""
         slow = self.watched.watch(room_bytes=1)
         slow.read()
@@ -298,7 +298,7 @@ class EndTests(HubTestCase):
         for each in (stream, slow):
             self.assertEqual([(1, ["a=1"]), (2, ["b=1"]), (3, ["c=1"])], told(each.data))
 
-    def test_a_snapshot_that_does_not_is_an_end(self) -> None:
+    def test_a_snapshot_with_a_gap_ends_the_watch(self) -> None:
         """No watcher receives changes after a hidden gap."""
         stream = self.watched.watch()
         newer = store(remembers_count=2)
@@ -349,7 +349,7 @@ class EndTests(HubTestCase):
         self.assertEqual(["stopping"] * 2, [stream.reason for stream in streams])
         self.assertEqual("stopping", self.refusal(None))
 
-    def test_says_what_cannot_be_watched(self) -> None:
+    def test_impossible_watches_are_refused(self) -> None:
         """Before there is an answer: a gap, a revision that was never seen, one watcher too many."""
         self.watched = Watched(store(remembers_count=2), watchers_count=1)
         change(self.watched.store, *(put("a", str(number)) for number in range(9)))
@@ -363,7 +363,7 @@ class EndTests(HubTestCase):
     def refusal(self, since: int | None) -> object:
         return self.assertRaises(Problem, self.watched.hub.check, since).members["code"]
 
-    def test_who_has_gone_is_forgotten_at_once(self) -> None:
+    def test_a_closed_watcher_is_removed_at_once(self) -> None:
         """In step, behind, or full; also while others are being served."""
         change(self.watched.store, *(put("a") for _ in range(5)))
         gone = [self.watched.watch(), self.watched.watch(since=0), self.watched.watch(room_bytes=1)]
@@ -374,7 +374,7 @@ class EndTests(HubTestCase):
         self.assertEqual([(6, ["b=1"])], told(last.data))
         self.assertEqual(1, len(self.watched.hub))
 
-    def test_who_has_gone_is_not_told_of_the_past(self) -> None:
+    def test_a_closed_watcher_gets_no_history(self) -> None:
         """It was about to be."""
         change(self.watched.store, put("a"))
         gone, other = self.watched.watch(since=0), self.watched.watch(since=0)
@@ -383,7 +383,7 @@ class EndTests(HubTestCase):
         self.watched.settle()
         self.assertEqual(([], [(1, ["a=1"])]), (told(gone.data), told(other.data)))
 
-    def test_silence_is_told(self) -> None:
+    def test_an_idle_watcher_gets_progress_messages(self) -> None:
         """A client learns that it is connected, and from where to go on, though none of its keys has changed for long."""
         silent, told_all = self.watched.watch(A_KEY), self.watched.watch()
         for _ in range(2):

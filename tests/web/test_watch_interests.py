@@ -23,7 +23,7 @@ class InterestsTests(TestCase):
     """Finding, and forgetting."""
 
     @given(st.lists(ranges, max_size=12), st.data())
-    def test_finds_whose_range_a_key_is_in(self, added: list[tuple[bytes, bytes | None]], data: st.DataObject) -> None:
+    def test_finds_the_watchers_of_a_key(self, added: list[tuple[bytes, bytes | None]], data: st.DataObject) -> None:
         """A missed watcher loses changes, and a wrong match may reveal keys without permission."""
         interests: Interests[int] = Interests()
         for number, (start, end) in enumerate(added):
@@ -36,7 +36,7 @@ class InterestsTests(TestCase):
             self.assertEqual((key, sorted(there)), (key, sorted(interests.at(key))))
 
     @given(st.lists(ranges, max_size=12), st.randoms(use_true_random=False))
-    def test_keeps_nothing_of_those_gone(self, added: list[tuple[bytes, bytes | None]], chance: object) -> None:
+    def test_removed_watchers_leave_no_state(self, added: list[tuple[bytes, bytes | None]], chance: object) -> None:
         """Watchers come and go for as long as a node runs."""
         interests: Interests[int] = Interests()
         for number, (start, end) in enumerate(added):
@@ -47,7 +47,7 @@ class InterestsTests(TestCase):
             interests.remove(*added[number], number)
         self.assertEqual(({}, [b""], [{}], {}), (interests._keys, interests._bounds, interests._covering, dict(interests._uses)))
 
-    def test_those_not_interested_cost_nothing(self) -> None:
+    def test_unrelated_watchers_cost_nothing(self) -> None:
         """A thousand watchers of other keys and prefixes do not slow a write down."""
         interests: Interests[int] = Interests()
         for number in range(1000):
