@@ -23,7 +23,7 @@ SNAPSHOT = Snapshot(17, 4, Configuration(voters={"n1": "h:1"}))
 WHOLE = b"".join(encode(SNAPSHOT, "c1", KeyValueStore().snapshot()))
 
 
-class Giving:
+class BackupClient:
     """A client whose cluster gives these bytes, and then fails or not."""
 
     def __init__(self, data: bytes, error: Exception | None = None) -> None:
@@ -39,7 +39,7 @@ class Giving:
 
 def test_a_whole_backup(tmp_path: Path) -> None:
     """The file has the bytes that came, and nothing is left beside it."""
-    result, out = run(Giving(WHOLE), "backup", str(tmp_path / "b"), is_json=True)
+    result, out = run(BackupClient(WHOLE), "backup", str(tmp_path / "b"), is_json=True)
     assert (0, WHOLE, ["b"]) == (result.exit_code, (tmp_path / "b").read_bytes(), os.listdir(tmp_path))
     told = json.loads(out)
     assert (17, 4, len(WHOLE)) == (told["index"], told["term"], told["bytes"])
@@ -48,14 +48,14 @@ def test_a_whole_backup(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("client", "code"),
     [
-        (Giving(WHOLE[:-1]), 1),
-        (Giving(WHOLE.replace(b"17", b"18", 1)), 1),
-        (Giving(b""), 1),
-        (Giving(WHOLE, Unavailable("the answer broke off")), 3),
+        (BackupClient(WHOLE[:-1]), 1),
+        (BackupClient(WHOLE.replace(b"17", b"18", 1)), 1),
+        (BackupClient(b""), 1),
+        (BackupClient(WHOLE, Unavailable("the answer broke off")), 3),
     ],
     ids=["cut off", "changed", "empty", "a backup was interrupted"],
 )
-def test_the_last_good_one_stays(tmp_path: Path, client: Giving, code: int) -> None:
+def test_the_last_good_one_stays(tmp_path: Path, client: BackupClient, code: int) -> None:
     """Any failure is one line and an exit code that a cron job notices."""
     (tmp_path / "b").write_bytes(b"the last good one")
     result, _ = run(client, "backup", str(tmp_path / "b"))
@@ -66,16 +66,16 @@ def test_the_last_good_one_stays(tmp_path: Path, client: Giving, code: int) -> N
 def test_a_backup_that_could_not_be_restored(tmp_path: Path) -> None:
     """Its checksum is right, but a later version has written it. The data of an application is not judged."""
     newer = b"".join(encode(SNAPSHOT, "c1", [b'{"store":3,"revision":1,"keys":0,"news":1}']))
-    result, _ = run(Giving(newer), "backup", str(tmp_path / "b"))
+    result, _ = run(BackupClient(newer), "backup", str(tmp_path / "b"))
     assert (1, []) == (result.exit_code, os.listdir(tmp_path))
     assert "if a later version of hraft wrote it, use that version" in result.stderr
-    assert run(Giving(b"".join(encode(SNAPSHOT, "c1", [b'["ada",1]']))), "backup", str(tmp_path / "b"))[0].exit_code == 0
+    assert run(BackupClient(b"".join(encode(SNAPSHOT, "c1", [b'["ada",1]']))), "backup", str(tmp_path / "b"))[0].exit_code == 0
 
 
 def test_where_nothing_can_be_written(tmp_path: Path) -> None:
     """It fails before any request, with the path and a solution instead of an error number."""
     path = str(tmp_path / "missing" / "b")
-    result, _ = run(Giving(WHOLE), "backup", path)
+    result, _ = run(BackupClient(WHOLE), "backup", path)
     expected = f"hraft: {path}.writing: No such file or directory; create the missing directory, or use another path\n"
     assert (5, expected) == (result.exit_code, result.stderr)
 
@@ -87,7 +87,7 @@ def test_a_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     monkeypatch.setattr(os, "pwrite", pwrite)
-    result, _ = run(Giving(WHOLE), "backup", str(tmp_path / "b"))
+    result, _ = run(BackupClient(WHOLE), "backup", str(tmp_path / "b"))
     expected = f"hraft: {tmp_path}/b.writing: No space left on device; free disk space, or use another path\n"
     assert (5, expected) == (result.exit_code, result.stderr)
 
@@ -97,12 +97,12 @@ def test_planted_files_are_not_reused(tmp_path: Path) -> None:
     (tmp_path / "precious").write_bytes(b"precious")
     (tmp_path / "b").symlink_to("precious")
     (tmp_path / "b.writing").symlink_to("precious")
-    assert run(Giving(WHOLE), "backup", str(tmp_path / "b"))[0].exit_code == 0
+    assert run(BackupClient(WHOLE), "backup", str(tmp_path / "b"))[0].exit_code == 0
     assert (b"precious", WHOLE) == ((tmp_path / "precious").read_bytes(), (tmp_path / "b").read_bytes())
     assert ["b", "precious"] == sorted(os.listdir(tmp_path))
     with open(tmp_path / "b.writing", "wb") as planted:
         os.chmod(planted.name, 0o666)
-        assert run(Giving(WHOLE), "backup", str(tmp_path / "b"))[0].exit_code == 0
+        assert run(BackupClient(WHOLE), "backup", str(tmp_path / "b"))[0].exit_code == 0
         assert os.fstat(planted.fileno()).st_size == 0
     assert os.stat(tmp_path / "b").st_mode & 0o777 == 0o600
 
@@ -111,7 +111,7 @@ def test_a_backup_to_stdout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
     """`hraft backup - | gzip` gets the bytes of a file and nothing else, or nothing at all if they are damaged."""
     monkeypatch.chdir(tmp_path)
     for data, code in ((WHOLE, 0), (WHOLE[:-1], 1), (WHOLE.replace(b"17", b"18", 1), 1), (b"", 1), (WHOLE + b"x\n", 1)):
-        result, _ = run(Giving(data), "backup", "-")
+        result, _ = run(BackupClient(data), "backup", "-")
         assert (code, b"" if code else data) == (result.exit_code, result.stdout_bytes)
         assert 1 == result.stderr.count("\n")
     assert [] == os.listdir(tmp_path)
@@ -121,7 +121,7 @@ def test_a_backup_to_a_pipe(tmp_path: Path) -> None:
     """What `>(gzip)` is to a program: it cannot be renamed or read again."""
     os.mkfifo(tmp_path / "pipe")
     reading = os.open(tmp_path / "pipe", os.O_RDONLY | os.O_NONBLOCK)
-    assert run(Giving(WHOLE), "backup", str(tmp_path / "pipe"))[0].exit_code == 0
+    assert run(BackupClient(WHOLE), "backup", str(tmp_path / "pipe"))[0].exit_code == 0
     assert WHOLE == os.read(reading, 100_000)
     os.close(reading)
     assert ["pipe"] == os.listdir(tmp_path)

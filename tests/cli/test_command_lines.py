@@ -132,7 +132,7 @@ class GlobalOptionTests(TestCase):
                 self.assertEqual(("job", expected), (context.params["name"], context.params["command"]))
 
 
-class OtherNameTests(TestCase):
+class AliasTests(TestCase):
     def test_aliases_are_accepted_but_not_listed(self) -> None:
         """Names of other tools are accepted, but not listed."""
         self.assertEqual(0, run(DoubleClient(put=PutResult(b"a", 7, 7, 1)), "set", "a", "1")[0].exit_code)
@@ -142,7 +142,7 @@ class OtherNameTests(TestCase):
         self.assertEqual(run(None, "--version")[1], run(None, "version")[1])
 
 
-class SilenceTests(TestCase):
+class UnresponsiveNodeTests(TestCase):
     """After a second without a response, a command reports which node does not respond."""
 
     def told(self, now: float, is_json: bool = False, **state: Any) -> tuple[float | None, str]:

@@ -14,7 +14,7 @@ import pytest
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
-from web_doubles import Reply, Served, ToldApplied, ToldClock, ToldLeader, ToldNode, WireTestCase, WorkingClock
+from web_doubles import FakeApplied, FakeLeaderHint, FakeLeaseClock, FakeNode, Reply, Served, WireTestCase, WorkingClock
 
 from hraft import limits
 from hraft.errors import NotLeader, OutcomeUnknown, ProposalDropped, ReadFailed
@@ -48,11 +48,11 @@ class EtcdTestCase(WireTestCase):
     """A node whose store is empty, and a client of its etcd API."""
 
     def setUp(self) -> None:
-        node, clock = ToldNode(is_fresh=True), Clock()
+        node, clock = FakeNode(is_fresh=True), Clock()
         self.served = Served(
             node=node,
             clock=clock,
-            extensions=lambda hub: [EtcdApi(EtcdService(node, ToldClock(node)), hub)],  # type: ignore[arg-type]
+            extensions=lambda hub: [EtcdApi(EtcdService(node, FakeLeaseClock(node)), hub)],  # type: ignore[arg-type]
         )
         self.node = node
         self.client = self.served.connect()
@@ -101,7 +101,7 @@ class ResponseTests(EtcdTestCase):
             result = self.node.state_machine.apply(1, asked.arguments[0])
             revision = self.node.state_machine.revision
             self.node.put(Set(b"b", b""))
-            asked.answer.callback(ToldApplied(1, result))
+            asked.answer.callback(FakeApplied(1, result))
             self.assertEqual(str(revision + 1), self.reply().json()["header"]["revision"])
 
     def test_errors_in_a_branch_that_is_not_taken(self) -> None:
@@ -144,10 +144,10 @@ class LargeRangeTests(SynchronousTestCase):
     """Large ranges are read in many turns of the reactor."""
 
     def setUp(self) -> None:
-        self.node, self.clock = ToldNode(is_fresh=True), WorkingClock()
+        self.node, self.clock = FakeNode(is_fresh=True), WorkingClock()
         for number in range(3000):
             self.node.put(Set(b"%04d" % number, b"%d" % (number % 10)))
-        self.service = EtcdService(self.node, ToldClock(self.node))  # type: ignore[arg-type]
+        self.service = EtcdService(self.node, FakeLeaseClock(self.node))  # type: ignore[arg-type]
         self.executor = Executor(self.node, Scheduler(self.clock))  # type: ignore[arg-type]
 
     def range(self, **members: Any) -> Deferred[RangeResponse]:
@@ -199,11 +199,11 @@ class LargeResponseTests(WireTestCase):
     """Responses with many bytes are sent in many turns of the reactor, also if they have few records."""
 
     def setUp(self) -> None:
-        node, clock = ToldNode(is_fresh=True), Clock()
+        node, clock = FakeNode(is_fresh=True), Clock()
         self.served = Served(
             node=node,
             clock=clock,
-            extensions=lambda hub: [EtcdApi(EtcdService(node, ToldClock(node)), hub)],  # type: ignore[arg-type]
+            extensions=lambda hub: [EtcdApi(EtcdService(node, FakeLeaseClock(node)), hub)],  # type: ignore[arg-type]
         )
         self.node = node
         self.client = self.served.connect()
@@ -379,7 +379,7 @@ class WatchTests(EtcdTestCase):
         """It cancels its watches, and refuses new ones with an error after which clients use another node."""
         self.watch(key=b64("a"))
         self.messages()
-        self.node.told_leaderless_seconds = limits.WATCH_LEADERLESS_SECONDS
+        self.node.fake_leaderless_seconds = limits.WATCH_LEADERLESS_SECONDS
         (last,) = self.messages()
         self.assertTrue(last["canceled"])
         self.assertIn("etcdserver: no leader", last["cancel_reason"])
@@ -443,7 +443,7 @@ class HealthTests(EtcdTestCase):
         """Only the disk of the leader matters to writes."""
         self.node.alarms.report("node1", Alarm(DISK_FULL, ("node1",), "5 MiB are free"))
         self.assertEqual((200, ""), self.health())
-        self.node.leads, self.node.known_leader = False, ToldLeader("node1")
+        self.node.leads, self.node.known_leader = False, FakeLeaderHint("node1")
         self.assertEqual((503, "ALARM NOSPACE"), self.health())
         self.node.known_leader = None
         self.assertEqual((503, "RAFT NO LEADER"), self.health())
@@ -463,7 +463,7 @@ class ErrorTests(EtcdTestCase):
 
     def test_a_defect_during_a_keep_alive(self) -> None:
         """Even then, PostgreSQL must not stop. The log has the defect."""
-        with patch.object(ToldClock, "keep_alive", side_effect=ZeroDivisionError):
+        with patch.object(FakeLeaseClock, "keep_alive", side_effect=ZeroDivisionError):
             reply = self.ask("POST", "/v3/lease/keepalive", b'{"ID":1}')
         self.assertEqual((503, 14), (reply.status, reply.json()["error"]["grpc_code"]))
         self.assertEqual(1, len(self.flushLoggedErrors(ZeroDivisionError)))

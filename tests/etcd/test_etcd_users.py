@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from twisted.internet.task import Clock
 from users_doubles import EVERYBODY, USERS, at_once
-from web_doubles import Reply, Served, ToldClock, ToldNode, post
+from web_doubles import FakeLeaseClock, FakeNode, Reply, Served, post
 
 from hraft.auth.logins import Logins
 from hraft.etcd.gateway import EtcdApi
@@ -25,10 +25,10 @@ class UserSite:
     """A node with users and the API of etcd. The user `web` has the lease 1, to which another user has attached a key."""
 
     def __init__(self) -> None:
-        node: Any = ToldNode(is_fresh=True)
+        node: Any = FakeNode(is_fresh=True)
         logins = Logins(USERS, at_once, Clock().seconds)
         guard = Guard(Hosts(has_users=True), logins)
-        service = EtcdService(node, ToldClock(node), logins)
+        service = EtcdService(node, FakeLeaseClock(node), logins)
         self.served = Served(node=node, guard=guard, extensions=lambda hub: [EtcdApi(service, hub)])
         node.put_line(1, b'{"op":"lease_grant","ttl_seconds":60,"owner":"web"}')
         node.put_line(2, b'{"op":"txn","then":[{"op":"put","key":"other/a","value":"SECRET","lease":1}]}')

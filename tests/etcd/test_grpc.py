@@ -14,7 +14,7 @@ from msgspec import Struct
 from test_site import SiteTestCase
 from twisted.internet.task import Clock
 from users_doubles import EVERYBODY, USERS, at_once
-from web_doubles import Served, ToldClock, ToldNode
+from web_doubles import FakeLeaseClock, FakeNode, Served
 
 from hraft import limits
 from hraft.auth.logins import Logins
@@ -40,8 +40,8 @@ class GrpcTestCase(SiteTestCase):
     logins: Logins | None = None
 
     def setUp(self) -> None:
-        self.node: Any = ToldNode(is_fresh=True)
-        service = EtcdService(self.node, ToldClock(self.node), self.logins)  # type: ignore[arg-type]
+        self.node: Any = FakeNode(is_fresh=True)
+        service = EtcdService(self.node, FakeLeaseClock(self.node), self.logins)  # type: ignore[arg-type]
         guard = None if self.logins is None else Guard(Hosts(has_users=True), self.logins)
         self.served = Served(node=self.node, guard=guard, http2=lambda api, hub: GrpcServer(api, service, hub))
         self.clock = self.served.clock
@@ -325,7 +325,7 @@ class WatchTests(GrpcTestCase):
         """The whole stream ends, so that the client goes to another node."""
         self.watch()
         self.watch()
-        self.node.told_leaderless_seconds = limits.WATCH_LEADERLESS_SECONDS
+        self.node.fake_leaderless_seconds = limits.WATCH_LEADERLESS_SECONDS
         self.clock.advance(1)
         self.talk()
         self.assertEqual("14", self.ends[self.number]["grpc-status"])

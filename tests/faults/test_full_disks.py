@@ -43,7 +43,7 @@ def test_a_lone_node(cluster: Cluster, tmp_path: Path) -> None:
             assert first.result().status in (200, 503)
         node.wait_for_value("big", BIG)
         assert node.set("after", "2").status == 200
-        node.wait_until_said("the disk has free space again")
+        node.wait_for_log("the disk has free space again")
 
 
 @pytest.mark.scenario("D3")

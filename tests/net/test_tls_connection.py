@@ -73,7 +73,7 @@ class ResumptionTests(TestCase):
         return client
 
 
-class RightTests(TlsTestCase):
+class AcceptedTests(TlsTestCase):
     def test_data_flows_in_both_directions(self) -> None:
         """The server proves that it is the dialled host."""
         for made, host in ((certificates.node("localhost"), "localhost"), (certificates.node("10.1.2.3"), "10.1.2.3")):
@@ -145,7 +145,7 @@ class RightTests(TlsTestCase):
 
 
 @pytest.mark.scenario("O18")
-class WrongTests(TlsTestCase):
+class RejectedTests(TlsTestCase):
     def test_the_certificate_of_another_host(self) -> None:
         """A node's certificate is no proof to be another node."""
         for host in ("elsewhere", "127.0.0.1"):
@@ -199,7 +199,7 @@ class WrongTests(TlsTestCase):
 
 
 @pytest.mark.scenario("O3", "O18")
-class OtherLanguageTests(TlsTestCase):
+class ProtocolMismatchTests(TlsTestCase):
     def test_plain_text_on_a_tls_port(self) -> None:
         """They get an error, in the one way that is safe, and closed at once."""
         ends = self.ends(server(certificates.node("localhost")), None)

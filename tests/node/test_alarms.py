@@ -210,7 +210,7 @@ class ReadyTests(TestCase):
         other.crash()
 
 
-class SharedTests(TestCase):
+class MemberStatusTests(TestCase):
     """What members tell each other, beside Raft, of how they are."""
 
     def setUp(self) -> None:

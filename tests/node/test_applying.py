@@ -21,7 +21,7 @@ from hraft.raft.codec import new_entry
 from hraft.raft.types import Configuration, Entry, EntryId, EntryKind, Snapshot
 
 
-class Tape:
+class RecordingMachine:
     """A state machine that remembers what it was given, and may take its time."""
 
     def __init__(self, clock: Clock, lines: Iterable[bytes] = ()) -> None:
@@ -39,11 +39,11 @@ class Tape:
     def snapshot(self) -> Iterable[bytes]:
         return [line.encode() for line in self.applied]
 
-    def restored(self, lines: Iterable[bytes]) -> Tape:
-        return Tape(self.clock, lines)
+    def restored(self, lines: Iterable[bytes]) -> RecordingMachine:
+        return RecordingMachine(self.clock, lines)
 
 
-class Shelf:
+class FakeStorage:
     """Storage, as far as reading snapshots goes."""
 
     def __init__(self) -> None:
@@ -71,13 +71,13 @@ class ApplyingTests(SynchronousTestCase):
 
     def setUp(self) -> None:
         self.clock = Clock()
-        self.shelf = Shelf()
+        self.shelf = FakeStorage()
         self.proposals = Proposals()
         self.halted: list[str] = []
         self.heard_count = 0
         self.thread = SimulatedThread(self.clock, 1.0)
         storage: Any = self.shelf
-        machine: Any = Tape(self.clock)
+        machine: Any = RecordingMachine(self.clock)
         environment = environment_for(clock=self.clock, storage=storage, run_in_background=self.thread, halt=self.halted.append)
         self.applying = Applier(environment, machine, self.proposals, self.heard, EventLog("node0"))
 
@@ -85,9 +85,9 @@ class ApplyingTests(SynchronousTestCase):
         self.heard_count += 1
 
     @property
-    def tape(self) -> Tape:
+    def tape(self) -> RecordingMachine:
         machine = self.applying.state_machine
-        assert isinstance(machine, Tape)
+        assert isinstance(machine, RecordingMachine)
         return machine
 
     @pytest.mark.scenario("L19")

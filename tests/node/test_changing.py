@@ -11,7 +11,7 @@ from hraft.peers.interface import Change, ChangeOutcome, ForwardChange, JoinOutc
 from hraft.raft.types import AppendEntries
 
 
-class ChangingTests(SynchronousTestCase):
+class MembershipChangeTests(SynchronousTestCase):
     """Three voters, of which node0 leads."""
 
     def setUp(self) -> None:

@@ -38,7 +38,7 @@ def compared_count(member: Member) -> int:
     return running.corruption_check.compared_count
 
 
-class ComparingTests(TestCase):
+class CorruptionCheckTests(TestCase):
     nodes_count = 3
 
     def setUp(self) -> None:

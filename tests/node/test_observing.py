@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraft.node.interface import SnapshotPolicy
 
 
-class Looking:
+class RecordingObserver:
     """Reads the store at each notification."""
 
     def __init__(self, member: Member) -> None:
@@ -29,13 +29,13 @@ class Looking:
         self.terms.append(term)
 
 
-class ObservingTests(SynchronousTestCase):
+class ObserverTests(SynchronousTestCase):
     """An observer that reads at each notification misses nothing."""
 
     def test_observers_are_notified_of_applied_entries(self) -> None:
         """On every node, and when it can be read."""
         cluster = Cluster().bootstrap(3)
-        looking = [Looking(member) for member in cluster.members.values()]
+        looking = [RecordingObserver(member) for member in cluster.members.values()]
         cluster.write_many(20)
         cluster.settle()
         for each in looking:
@@ -46,7 +46,7 @@ class ObservingTests(SynchronousTestCase):
         cluster = Cluster().bootstrap(3)
         old, (new, _) = cluster.the_leader(), cluster.followers()
         term = old.service.status().term
-        looking = [Looking(old), Looking(new)]
+        looking = [RecordingObserver(old), RecordingObserver(new)]
         cluster.network.lets_pass = lambda envelope: old.node_id not in (envelope.sender, envelope.to)
         cluster.run(5.0)
         leader = cluster.the_leader()
@@ -58,7 +58,7 @@ class ObservingTests(SynchronousTestCase):
         """Before it is applied, what earlier leaders acknowledged may be missing here."""
         cluster = Cluster().bootstrap(3)
         old, (first, second) = cluster.the_leader(), cluster.followers()
-        looking = [Looking(first), Looking(second)]
+        looking = [RecordingObserver(first), RecordingObserver(second)]
         for member in (first, second):
             applying = member.service._runtime.applier  # type: ignore[union-attr]
             applying.committed = lambda entries: None  # type: ignore[method-assign]
@@ -72,7 +72,7 @@ class ObservingTests(SynchronousTestCase):
         """A follower was cut off for so long that its state machine is replaced; it must not look at the old one."""
         cluster = Cluster(snapshot_policy=SnapshotPolicy(entries_count=10, kept_entries_count=1)).bootstrap(3)
         late = cluster.followers()[0]
-        looking, before = Looking(late), late.service.state_machine
+        looking, before = RecordingObserver(late), late.service.state_machine
         cluster.network.lets_pass = lambda envelope: late.node_id not in (envelope.sender, envelope.to)
         cluster.write_many(40)
         cluster.run(1.0)

@@ -41,7 +41,7 @@ def chromium() -> Iterator[Any]:
         browser.close()
 
 
-class Looker:
+class DashboardTab:
     """A browser tab with the dashboard of one node."""
 
     def __init__(self, browser: Any, address: str, **options: Any) -> None:

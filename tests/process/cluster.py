@@ -165,7 +165,7 @@ class Node:
         """The output of all processes of this node."""
         return self.log_path.read_text("utf-8", "replace") if self.log_path.exists() else ""
 
-    def wait_until_said(self, words: str) -> None:
+    def wait_for_log(self, words: str) -> None:
         """Wait until the current or last process has logged this text. A separate thread writes the log with a delay."""
         wait_until(lambda: words in self.log_of_process(), f"{self.name} logs {words!r}")
 

@@ -50,7 +50,7 @@ def test_a_member_whose_files_were_changed(cluster: Cluster) -> None:
         [alarm] = alarms(node)
         assert (alarm["kind"], alarm["members"]) == ("state_differs", [changed.node_id])
         assert 'hraft_alarm{kind="state_differs"} 1.0' in node.ask("GET", "/metrics").body.decode()
-        node.wait_until_said("alarm state_differs")
+        node.wait_for_log("alarm state_differs")
         ready = node.ask("GET", "/readyz")
         assert (ready.status, "[-] state failed" in ready.body.decode()) == ((503, True) if node is changed else (200, False))
 

@@ -34,7 +34,7 @@ def test_nothing_blocks_the_reactor_under_load(cluster: Cluster) -> None:
     for path in ("/v1/kv?prefix=many-&limit=2000", "/v1/snapshot", "/metrics"):
         wait_until(lambda path=path: cluster.leader().ask("GET", path).status == 200, path)  # type: ignore[misc]
     wait_until(lambda: all("took a snapshot" in node.log() for node in nodes), "each has taken a snapshot")
-    newcomer.wait_until_said("installed the received snapshot at entry")
+    newcomer.wait_for_log("installed the received snapshot at entry")
     for node in nodes:
         where = node.log().find(BLOCKING)
         assert where < 0, node.log()[where : where + 3000]

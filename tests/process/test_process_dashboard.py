@@ -14,7 +14,7 @@ from typing import Any
 from urllib.parse import quote
 
 import pytest
-from browser import Looker, chromium
+from browser import DashboardTab, chromium
 from cluster import PATIENT, Cluster, wait_until
 
 EVIL = "<img src=x onerror=document.title='owned'>"
@@ -34,13 +34,13 @@ def stored(cluster: Cluster, key: str) -> str | None:
     return reply.json()["value"] if reply.status == 200 else None
 
 
-def open_key(looker: Looker, key: str) -> None:
+def open_key(looker: DashboardTab, key: str) -> None:
     looker.page.fill("#prefix", key)
     looker.page.click("#find button[type=submit]")
     looker.page.click(f"#key-list button:text-is({key!r})")
 
 
-def try_keys(cluster: Cluster, looker: Looker) -> None:
+def try_keys(cluster: Cluster, looker: DashboardTab) -> None:
     """Create, change and delete keys, with a conflicting change, through the page."""
     page, node = looker.page, cluster.nodes[0]
     page.click("#new-key")
@@ -106,7 +106,7 @@ def test_o22_the_page_and_its_keys(cluster: Cluster, browser: Any) -> None:
     On a phone in dark mode, everything fits on the screen.
     """
     leader = cluster.start(1)[0]
-    looker = Looker(browser, leader.http_address)
+    looker = DashboardTab(browser, leader.http_address)
     looker.wait_for("#state", "Healthy")
     looker.wait_for("#leader-line", f"{leader.node_id} is the leader in term")
     looker.wait_for("#members-line", "tolerates no failure")
@@ -114,7 +114,7 @@ def test_o22_the_page_and_its_keys(cluster: Cluster, browser: Any) -> None:
     try_keys(cluster, looker)
     looker.picture("alone")
     assert looker.page.is_hidden("#command")
-    phone = Looker(browser, leader.http_address, viewport={"width": 360, "height": 740}, color_scheme="dark")
+    phone = DashboardTab(browser, leader.http_address, viewport={"width": 360, "height": 740}, color_scheme="dark")
     phone.wait_for("#state", "Healthy")
     phone.picture("phone-dark")
     assert 360 == phone.page.evaluate("document.documentElement.scrollWidth")
@@ -147,7 +147,7 @@ def test_o22_what_is_seen_is_what_is_stored(cluster: Cluster, browser: Any) -> N
     [node] = cluster.start(1)
     for key in LOOKALIKES:
         node.ask("PUT", f"/v1/kv/{quote(key)}", b"1")
-    looker = Looker(browser, node.http_address)
+    looker = DashboardTab(browser, node.http_address)
     page = looker.page
     looker.wait_for("#keys-note", f"{len(LOOKALIKES)} keys")
     assert sorted(LOOKALIKES.values()) == sorted(page.locator("#key-list button").all_text_contents())
@@ -187,7 +187,7 @@ def test_o22_locks_and_leases(cluster: Cluster, browser: Any) -> None:
     lease = node.ask("POST", "/v1/leases", b'{"ttl":600}').json()["id"]
     holder = {"host": EVIL, "user": "ada", "program": "backup", "process_id": 7}
     node.ask("PUT", f"/v1/kv/jobs%2Flock-{lease:016x}?lease={lease}", json.dumps(holder).encode())
-    looker = Looker(browser, node.http_address, viewport={"width": 360, "height": 740})
+    looker = DashboardTab(browser, node.http_address, viewport={"width": 360, "height": 740})
     looker.page.click("#to-locks")
     looker.wait_for("#lock-list", f"ada on {EVIL}")
     assert 360 == looker.page.evaluate("document.documentElement.scrollWidth")
@@ -209,7 +209,7 @@ def test_o22_a_leader_is_killed(cluster: Cluster, browser: Any) -> None:
     """Another node shows the new leader, and that one member is down. The page of the killed node links to the others."""
     cluster.start(3, *PATIENT)
     leader, (other, third) = cluster.leader_and_followers()
-    at_leader, at_other = Looker(browser, leader.http_address), Looker(browser, other.http_address)
+    at_leader, at_other = DashboardTab(browser, leader.http_address), DashboardTab(browser, other.http_address)
     for looker in (at_leader, at_other):
         looker.wait_for("#state", "Healthy")
         looker.wait_for("#members-line", "3 of 3 members online, tolerates 1 failure")
@@ -255,7 +255,7 @@ def test_a_node_that_is_joining(cluster: Cluster, browser: Any) -> None:
     first = cluster.node()
     joiner = cluster.node(join=[first]).start()
     wait_until(lambda: "retrying" in joiner.log(), "the joiner waits")
-    looker = Looker(browser, joiner.http_address)
+    looker = DashboardTab(browser, joiner.http_address)
     looker.wait_for("#state", "Joining")
     looker.wait_for("#join-answers", first.http_address)
     looker.wait_for("#join-answers", "refused")
@@ -268,7 +268,7 @@ def test_a_node_that_is_joining(cluster: Cluster, browser: Any) -> None:
 def test_the_charts_after_a_reload(cluster: Cluster, browser: Any) -> None:
     """The charts keep the figures from before."""
     node = cluster.start(1)[0]
-    looker = Looker(browser, node.http_address)
+    looker = DashboardTab(browser, node.http_address)
     looker.wait_for("#writes-tile", "highest 0 per second")
     for number in range(20):
         node.set("a", str(number))
@@ -283,7 +283,7 @@ def test_the_charts_after_a_reload(cluster: Cluster, browser: Any) -> None:
 def test_stopped_node_on_the_dashboard(cluster: Cluster, browser: Any) -> None:
     """A suspended process does not close connections, so the page detects missing data with a timeout."""
     node = cluster.start(1)[0]
-    looker = Looker(browser, node.http_address)
+    looker = DashboardTab(browser, node.http_address)
     looker.wait_for("#state", "Healthy")
     node.send_signal(signal.SIGSTOP)
     looker.wait_for("#state", "Disconnected")
@@ -303,11 +303,11 @@ def test_a_browser_logs_in(cluster: Cluster, browser: Any) -> None:
         subprocess.run(command, input=b"correct horse\n", env=cluster.environment, check=True, capture_output=True)
     node = cluster.node("--auth", f"file:{users}").start().wait_until_started()
     assert 401 == node.ask("GET", "/").status
-    looker = Looker(browser, node.http_address, http_credentials={"username": "eve", "password": "correct horse"})
+    looker = DashboardTab(browser, node.http_address, http_credentials={"username": "eve", "password": "correct horse"})
     looker.wait_for("#state", "Healthy")
     looker.wait_for("#keys-note", "The store is empty")
     looker.page.wait_for_selector("#new-key", state="hidden")
-    ada = Looker(browser, node.http_address, http_credentials={"username": "ada", "password": "correct horse"})
+    ada = DashboardTab(browser, node.http_address, http_credentials={"username": "ada", "password": "correct horse"})
     ada.page.click("#new-key")
     ada.page.fill("#value-key", "colour")
     ada.page.fill("#value-text", "red")
@@ -328,7 +328,7 @@ def test_a_browser_logs_in(cluster: Cluster, browser: Any) -> None:
     looker.wait_for("#value-problem", "Permission denied: user 'eve' has the role read")
     looker.wait_for("#value-problem", "Nothing was changed")
     looker.picture("forbidden", whole=False)
-    limited = Looker(browser, node.http_address, http_credentials={"username": "web", "password": "correct horse"})
+    limited = DashboardTab(browser, node.http_address, http_credentials={"username": "web", "password": "correct horse"})
     limited.wait_for("#keys-note", "You have access to keys with these prefixes")
     limited.page.click("#key-list button:text-is('web/')")
     limited.wait_for("#keys-note", "0 keys with this prefix")

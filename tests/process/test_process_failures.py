@@ -170,7 +170,7 @@ def test_catch_up_by_snapshot(cluster: Cluster) -> None:
     away.wait_for_value("key119", "119")
     for number in range(120):
         assert away.get(f"key{number}") == (big if number % 40 == 0 else str(number))
-    away.wait_until_said("installed the received snapshot at entry")
+    away.wait_for_log("installed the received snapshot at entry")
     away.kill()
     away.start().wait_until_started()
     away.wait_for_value("key7", "7")
@@ -186,7 +186,7 @@ def test_sigterm_hands_leadership_over(cluster: Cluster) -> None:
     assert time.monotonic() - began < WAITED_IN_VAIN_SECONDS
     assert "Traceback" not in leader.log()
     new = cluster.leader()
-    new.wait_until_said("leader in term 3")
+    new.wait_for_log("leader in term 3")
     assert not any("pre-candidate" in node.log() for node in others), "no node has waited for an election timeout"
     cluster.write("b", "2")
     leader.start().wait_until_started()

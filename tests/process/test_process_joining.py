@@ -237,7 +237,7 @@ def test_join_that_cannot_be_checked(cluster: Cluster) -> None:
     node.kill()
     node.join = [cluster.node()]
     node.start().wait_until_started()
-    node.wait_until_said("could not check --join")
+    node.wait_for_log("could not check --join")
     assert node.set("a", "1").status == 200
 
 

@@ -99,7 +99,7 @@ def test_removed_node_logs_the_reason(cluster: Cluster) -> None:
         for reply in (third.set("a", "2"), third.ask("GET", "/key/a"), third.ask("GET", "/v1/kv/a?level=stale")):
             assert (reply.status, reply.json()["code"]) == (503, "node_removed"), reply
             assert "removed from the cluster at index" in reply.json()["detail"]
-        third.wait_until_said("was removed from the cluster at index")
+        third.wait_for_log("was removed from the cluster at index")
         third.terminate()
         third.start()
         wait_until(lambda: third.status().get("removed_index"), "it knows it still")

@@ -24,7 +24,7 @@ class Tally:
         return self
 
 
-class AnotherMachineTests(WireTestCase):
+class CustomStateMachineTests(WireTestCase):
     def setUp(self) -> None:
         self.served = Served()
         self.node = self.served.node

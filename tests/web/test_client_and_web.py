@@ -12,7 +12,7 @@ from treq.testing import RequestTraversalAgent
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 from twisted.web.resource import Resource
-from web_doubles import URL, Served, ToldLeader
+from web_doubles import URL, FakeLeaderHint, Served
 
 from hraft.client.client import Client
 from hraft.client.errors import ConditionFailed, LeaseNotFound, Refused
@@ -167,11 +167,11 @@ class ClientAndWebTests(SynchronousTestCase):
     def test_the_leader_elsewhere(self) -> None:
         """Its address is looked for, and where there is none the node forwards."""
         self.node.leads = False
-        self.node.known_leader = ToldLeader()
+        self.node.known_leader = FakeLeaderHint()
         client = self.new_client(idempotent=False)
         Deferred.fromCoroutine(client.put("a", "1")).addErrback(lambda _: None)
         self.assertEqual("http://host1:11001", client._caller.endpoints.leader)
-        self.node.known_leader = ToldLeader(http_address=None)
+        self.node.known_leader = FakeLeaderHint(http_address=None)
         client = self.new_client(idempotent=False)
         Deferred.fromCoroutine(client.put("a", "1")).addErrback(lambda _: None)
         self.served.clock.advance(1)

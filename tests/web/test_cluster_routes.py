@@ -6,7 +6,7 @@ import json
 from typing import Any
 
 import pytest
-from web_doubles import ApiTestCase, ToldLeader
+from web_doubles import ApiTestCase, FakeLeaderHint
 
 from hraft.errors import BadAddress, ChangeRefused, NodeRemoved, NotLeader, OutcomeUnknown, PeerUnreachable, WrongPeer
 from hraft.peers.interface import JoinOutcome
@@ -59,7 +59,7 @@ class JoinRouteTests(ApiTestCase):
 
     def test_a_leader_known_by_now(self) -> None:
         """The node forwards a join. If that fails, the response names the leader."""
-        self.node.leads, self.node.known_leader = False, ToldLeader()
+        self.node.leads, self.node.known_leader = False, FakeLeaderHint()
         answer = self.request("POST", "/join", data=b'{"addr":"host3:12003"}')
         self.node.asked[0].answer.errback(NotLeader("node1"))
         self.assertEqual(["http://host1:11001"], self.refused(answer, 421)[0].headers.getRawHeaders("X-Hraft-Leader"))
@@ -87,7 +87,7 @@ class StatusRouteTests(ApiTestCase):
 
     def test_a_follower_lists_itself_as_a_follower(self) -> None:
         """It is among the followers, and the leader is not."""
-        self.node.leads, self.node.known_leader = False, ToldLeader()
+        self.node.leads, self.node.known_leader = False, FakeLeaderHint()
         status = self.status()
         self.assertEqual({"id": "node0", "address": "host0:12000"}, status["me"])
         self.assertEqual({"id": "node1", "address": "host1:12001"}, status["leader"])

@@ -16,7 +16,7 @@ from twisted.internet.testing import StringTransport
 from twisted.protocols.tls import TLSMemoryBIOFactory
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SkipTest, SynchronousTestCase
-from web_doubles import Client, Served, ToldApplied, get, post
+from web_doubles import Client, FakeApplied, Served, get, post
 
 from hraft.kv.commands import Set
 from hraft.kv.results import Written
@@ -64,7 +64,7 @@ class SendingTests(SynchronousTestCase):
         served.node.at_once = False
         connection.dataReceived(post(b'{"a":"b"}') + get("/key/a"))
         self.assertEqual(1, socket.sent_count)
-        served.node.asked[-1].answer.callback(ToldApplied(1, Written(1, 1)))
+        served.node.asked[-1].answer.callback(FakeApplied(1, Written(1, 1)))
         self.assertEqual((7, 2), (socket.value().count(b"HTTP/1.1 200 OK"), socket.sent_count))
         connection.connectionLost(Failure(ConnectionDone()))
 

@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 from watch_doubles import put
-from web_doubles import Client, Served, ToldNode, WireTestCase, get
+from web_doubles import Client, FakeNode, Served, WireTestCase, get
 
 from hraft import limits
 from hraft.errors import NodeRemoved, ReadFailed
@@ -75,7 +75,7 @@ class FileTests(WireTestCase):
         self.assertEqual(len(FILES), len({self.ask(path.decode())[1]["etag"] for path in FILES}))
 
 
-class ToldPage:
+class FakePage:
     """A page whose reading can be paused."""
 
     def __init__(self, feed: Feed) -> None:
@@ -135,7 +135,7 @@ class FeedTests(SynchronousTestCase):
 
     def test_at_once_and_then_each_second(self) -> None:
         """All pages get the same figures, which are made once for all of them."""
-        first, second = ToldPage(self.feed), ToldPage(self.feed)
+        first, second = FakePage(self.feed), FakePage(self.feed)
         self.assertEqual([("figures", 1)], first.told())
         self.assertEqual([("figures", 2)], second.told())
         self.clock.advance(1)
@@ -143,19 +143,19 @@ class FeedTests(SynchronousTestCase):
 
     def test_no_work_is_done_without_viewers(self) -> None:
         """A node that no one looks at does no work for it."""
-        page = ToldPage(self.feed)
+        page = FakePage(self.feed)
         self.feed.remove(page.page)
         self.feed.remove(page.page)
         self.assertEqual([], self.clock.getDelayedCalls())
         self.clock.advance(5)
         self.assertEqual(1, self.source.made_count)
-        ToldPage(self.feed)
+        FakePage(self.feed)
         self.assertEqual(2, self.source.begun_count)
 
     def test_what_has_happened_comes_once_and_before_the_figures(self) -> None:
         """All of it for a new page, and for each page what is new to it."""
         self.event_history.add(ELECTION, "a")
-        page = ToldPage(self.feed)
+        page = FakePage(self.feed)
         happened = {"number": 1, "at_seconds": 5.0, "kind": "election", "words": "a"}
         self.assertEqual([("happenings", [happened]), ("figures", 1)], page.told())
         self.event_history.add(ELECTION, "b")
@@ -167,7 +167,7 @@ class FeedTests(SynchronousTestCase):
 
     def test_a_page_that_does_not_read(self) -> None:
         """It misses figures, and receives all events when it reads again; others do not wait for it."""
-        slow, quick = ToldPage(self.feed), ToldPage(self.feed)
+        slow, quick = FakePage(self.feed), FakePage(self.feed)
         slow.told()
         slow.stand_still()
         for words in "ab":
@@ -182,7 +182,7 @@ class FeedTests(SynchronousTestCase):
 
     def test_one_that_never_reads_is_cut_off(self) -> None:
         """Its place is released, and it receives the reason."""
-        page = ToldPage(self.feed)
+        page = FakePage(self.feed)
         page.stand_still()
         self.clock.pump([1.0] * int(limits.WATCH_UNREAD_SECONDS))
         [(kind, problem)] = messages(page.ended_with)
@@ -191,7 +191,7 @@ class FeedTests(SynchronousTestCase):
 
     def test_viewers_are_limited(self) -> None:
         """Dashboards left open must not take the connections of those who ask."""
-        pages = [ToldPage(self.feed) for _ in range(2)]
+        pages = [FakePage(self.feed) for _ in range(2)]
         problem = self.assertRaises(Problem, self.feed.check)
         self.assertEqual((429, "too_many_streams"), (problem.status, problem.members["code"]))
         self.feed.remove(pages[0].page)
@@ -199,7 +199,7 @@ class FeedTests(SynchronousTestCase):
 
     def test_a_stop_ends_all_streams(self) -> None:
         """Open streams receive the reason, and new ones are refused."""
-        page = ToldPage(self.feed)
+        page = FakePage(self.feed)
         self.feed.stop()
         self.assertEqual("stopping", messages(page.ended_with)[0][1]["code"])
         self.assertEqual(503, self.assertRaises(Problem, self.feed.check).status)
@@ -209,7 +209,7 @@ class PulseTests(SynchronousTestCase):
     """What is measured."""
 
     def setUp(self) -> None:
-        self.node, self.clock = ToldNode(), Clock()
+        self.node, self.clock = FakeNode(), Clock()
         self.writes = Histogram()
         self.join_answers = {"host1:11000": "connection refused"}
         node: Any = self.node
@@ -229,7 +229,7 @@ class PulseTests(SynchronousTestCase):
     def test_a_follower_has_its_leader_asked(self) -> None:
         """Each time, so that the next figures have what the leader knows of the members."""
         self.node.leads = False
-        self.node.told_views = {"node1": MemberStatus(7, 2, 0.25)}
+        self.node.fake_views = {"node1": MemberStatus(7, 2, 0.25)}
         document = self.figures.document()
         self.assertEqual(1, self.node.looks_count)
         found = {member.id: (member.match_index, member.lag, member.last_contact_ms) for member in document.cluster.members}

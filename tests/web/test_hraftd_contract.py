@@ -10,7 +10,7 @@ import json
 from dataclasses import dataclass
 from unittest import TestCase
 
-from web_doubles import Client, Served, ToldLeader, get
+from web_doubles import Client, FakeLeaderHint, Served, get
 
 from hraft.kv.commands import Set
 
@@ -118,7 +118,7 @@ class HraftdContractTests(TestCase):
         for row in ON_A_FOLLOWER:
             with self.subTest(row.request, sent=row.body_sent):
                 served = self.served()
-                served.node.leads, served.node.known_leader = False, ToldLeader()
+                served.node.leads, served.node.known_leader = False, FakeLeaderHint()
                 self.check(row, served)
 
     def test_json_is_escaped_as_in_go(self) -> None:

@@ -6,7 +6,7 @@ import json
 from typing import Any
 
 import pytest
-from web_doubles import ApiTestCase, ToldApplied, ToldLeader
+from web_doubles import ApiTestCase, FakeApplied, FakeLeaderHint
 
 from hraft.errors import (
     BadCommand,
@@ -29,7 +29,7 @@ class WriteTests(ApiTestCase):
         answer = self.request("POST", "/key", data=b'{"foo":"bar"}')
         self.assertNoResult(answer)
         self.assertEqual([("propose", Set(b"foo", b"bar"))], [(asked.how, asked.command) for asked in self.node.asked])
-        self.node.asked[0].answer.callback(ToldApplied(7, Written(1, 1)))
+        self.node.asked[0].answer.callback(FakeApplied(7, Written(1, 1)))
         response, body = self.answered(answer, 200)
         self.assertEqual(b"", body)
         self.assertEqual(0, response.length)
@@ -64,7 +64,7 @@ class WriteTests(ApiTestCase):
     def test_a_refused_command_is_no_success(self) -> None:
         """A store of another version may not know the command; the client must not take that for done."""
         answer = self.request("DELETE", "/key/a")
-        self.node.asked[0].answer.callback(ToldApplied(7, Refused("unknown")))
+        self.node.asked[0].answer.callback(FakeApplied(7, Refused("unknown")))
         _response, problem = self.refused(answer, 500)
         self.assertEqual("unknown", problem["outcome"], "nodes that know it carry it out")
 
@@ -77,7 +77,7 @@ class WriteErrorTests(ApiTestCase):
 
     def test_a_follower_names_the_leader(self) -> None:
         """hraftd's users asked for exactly this: where to go."""
-        self.node.leads, self.node.known_leader = False, ToldLeader()
+        self.node.leads, self.node.known_leader = False, FakeLeaderHint()
         response, problem = self.refused(self.request("POST", "/key", data=b'{"foo":"bar"}'), 421)
         self.assertEqual(["http://host1:11001"], response.headers.getRawHeaders("X-Hraft-Leader"))
         self.assertEqual({"id": "node1", "address": "host1:12001", "http_address": "host1:11001"}, problem["leader"])
@@ -85,18 +85,18 @@ class WriteErrorTests(ApiTestCase):
 
     def test_a_leader_without_a_known_http_address(self) -> None:
         """Its id and raft address are known before its HTTP address is; a header with half an address would mislead."""
-        self.node.leads, self.node.known_leader = False, ToldLeader(http_address=None)
+        self.node.leads, self.node.known_leader = False, FakeLeaderHint(http_address=None)
         response, problem = self.refused(self.request("DELETE", "/key/foo"), 421)
         self.assertIsNone(response.headers.getRawHeaders("X-Hraft-Leader"))
         self.assertEqual("host1:12001", problem["leader"]["address"])
 
     def test_the_client_is_not_sent_to_a_dead_leader(self) -> None:
         """Its address is still known for a moment. The answer waits for the next leader."""
-        self.node.leads, self.node.known_leader = False, ToldLeader()
+        self.node.leads, self.node.known_leader = False, FakeLeaderHint()
         self.node.is_leader_alive, self.node.will_elect = False, True
         answer = self.request("POST", "/key", data=b'{"foo":"bar"}')
         self.assertNoResult(answer)
-        self.node.is_leader_alive, self.node.known_leader = True, ToldLeader("node2", http_address="host2:11002")
+        self.node.is_leader_alive, self.node.known_leader = True, FakeLeaderHint("node2", http_address="host2:11002")
         self.node.asked[-1].answer.callback(None)
         response, _ = self.answered(answer, 421)
         self.assertEqual(["http://host2:11002"], response.headers.getRawHeaders("X-Hraft-Leader"))
@@ -148,10 +148,10 @@ class ForwardTests(ApiTestCase):
 
     def test_a_follower_forwards(self) -> None:
         """The answer is the leader's, and says who served it."""
-        self.node.leads, self.node.known_leader = False, ToldLeader()
+        self.node.leads, self.node.known_leader = False, FakeLeaderHint()
         answer = self.request("POST", "/key", data=b'{"foo":"bar"}')
         self.assertEqual([("submit", Set(b"foo", b"bar"))], [(asked.how, asked.command) for asked in self.node.asked])
-        self.node.asked[0].answer.callback(ToldApplied(7, encode_result(Written(1, 1)), "node1"))
+        self.node.asked[0].answer.callback(FakeApplied(7, encode_result(Written(1, 1)), "node1"))
         response, body = self.answered(answer, 200)
         self.assertEqual(b"", body)
         self.assertEqual(["node1"], response.headers.getRawHeaders("X-Hraft-Served-By"))
@@ -160,14 +160,14 @@ class ForwardTests(ApiTestCase):
         """The submission may wait for an election."""
         self.node.leads = False
         answer = self.request("DELETE", "/key/foo")
-        self.node.asked[0].answer.callback(ToldApplied(7, encode_result(Written(1, 0)), "node2"))
+        self.node.asked[0].answer.callback(FakeApplied(7, encode_result(Written(1, 0)), "node2"))
         response, _body = self.answered(answer, 200)
         self.assertEqual(["node2"], response.headers.getRawHeaders("X-Hraft-Served-By"))
 
     def test_a_refusal_of_the_leader_is_passed_on(self) -> None:
         """The leader's store may be of another version than this node's."""
         answer = self.request("DELETE", "/key/foo")
-        self.node.asked[0].answer.callback(ToldApplied(7, encode_result(Refused("unknown"))))
+        self.node.asked[0].answer.callback(FakeApplied(7, encode_result(Refused("unknown"))))
         self.refused(answer, 500)
 
     def test_reads_are_not_forwarded(self) -> None:

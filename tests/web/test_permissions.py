@@ -279,7 +279,7 @@ def _told(example: Example, site: GuardedSite) -> Iterator[tuple[str, tuple[int,
             before = site.node.state_machine.state_hash()
 
 
-class WhoTests(SynchronousTestCase):
+class CurrentUserTests(SynchronousTestCase):
     """/v1/user: what a page goes by when it offers changes."""
 
     def test_users_see_their_own_permissions(self) -> None:

@@ -8,7 +8,7 @@ from typing import Any, get_args
 import pytest
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.task import Clock
-from web_doubles import ToldNode
+from web_doubles import FakeNode
 
 from hraft.errors import LeaseNotFound
 from hraft.kv.commands import (
@@ -96,7 +96,7 @@ class Executed:
     """A node, and what its executor returns."""
 
     def __init__(self) -> None:
-        self.node, self.clock = ToldNode(is_fresh=True), Clock()
+        self.node, self.clock = FakeNode(is_fresh=True), Clock()
         self.executor = Executor(self.node, Scheduler(self.clock))  # type: ignore[arg-type]
 
     def result_of(self, plan: Plan[Any]) -> Any:

@@ -8,7 +8,7 @@ from unittest import TestCase
 
 from hypothesis import given
 from hypothesis import strategies as st
-from web_doubles import Client, Served, ToldLeader, get, post
+from web_doubles import Client, FakeLeaderHint, Served, get, post
 
 from hraft import limits
 from hraft.kv.commands import Set
@@ -342,7 +342,7 @@ class AnswerTests(TestCase):
             with self.subTest(data):
                 exchange = Exchange()
                 exchange.served.node.leads = False
-                exchange.served.node.known_leader = ToldLeader(http_address="h:1\r\nX-Evil: 1")
+                exchange.served.node.known_leader = FakeLeaderHint(http_address="h:1\r\nX-Evil: 1")
                 exchange.send(data)
                 self.assertNotIn(b"\r\nX-Evil", exchange.answers)
                 exchange.hang_up()

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from twisted.trial.unittest import SynchronousTestCase
-from web_doubles import Client, Served, ToldApplied, WorkingClock, get, post
+from web_doubles import Client, FakeApplied, Served, WorkingClock, get, post
 
 from hraft import limits
 from hraft.kv.commands import Set
@@ -262,7 +262,7 @@ class SlowClientTests(SiteTestCase):
         self.client.send(post(b'{"a":"b"}') + b"GET")
         self.client.send(b" /sta")
         self.clock.advance(10 * limits.IDLE_CONNECTION_TIMEOUT_SECONDS)
-        self.node.asked[0].answer.callback(ToldApplied(1, Written(1, 1)))
+        self.node.asked[0].answer.callback(FakeApplied(1, Written(1, 1)))
         self.assertEqual(200, self.answer()[0])
         self.client.send(b"tus HTTP/1.1\r\nHost: h\r\n\r\n")
         self.assertEqual(200, self.answer()[0])
@@ -463,7 +463,7 @@ class ConnectionLimitTests(SiteTestCase):
         self.assertFalse(self.served.connect().is_closed)
 
 
-class HangingUpTests(SiteTestCase):
+class DisconnectTests(SiteTestCase):
     @pytest.mark.scenario("C7")
     def test_a_client_that_hangs_up_ends_its_wait(self) -> None:
         """Nothing leaks, nothing is logged, and what becomes of the write is not the connection's business."""
@@ -484,7 +484,7 @@ class HangingUpTests(SiteTestCase):
         self.client.send(post(b'{"a":"b"}'))
         scheduler = self.served.site.scheduler
         scheduler.spend(REQUESTS_TURN_SECONDS)
-        self.node.asked[0].answer.callback(ToldApplied(1, Written(1, 1)))
+        self.node.asked[0].answer.callback(FakeApplied(1, Written(1, 1)))
         self.assertEqual(b"", self.client.received())
         self.client.hang_up()
         self.clock.advance(0)
@@ -508,19 +508,19 @@ class HangingUpTests(SiteTestCase):
         self.assertEqual([], self.flushLoggedErrors())
 
 
-class SendingAheadTests(SiteTestCase):
+class PipeliningTests(SiteTestCase):
     def test_answers_keep_the_order(self) -> None:
         """One request of a connection is answered at a time, so a later one cannot overtake, and sees what the earlier did."""
         self.node.at_once = False
         self.client.send(post(b'{"a":"1"}') + get("/key/a") + post(b'{"a":"2"}'))
         self.assertEqual((b"", 1), (self.client.received(), len(self.node.asked)))
         self.node.put(Set(b"a", b"1"))
-        self.node.asked[0].answer.callback(ToldApplied(1, Written(1, 1)))
+        self.node.asked[0].answer.callback(FakeApplied(1, Written(1, 1)))
         self.assertEqual(2, len(self.node.asked))
         answers = self.client.received()
         self.assertEqual(2, answers.count(b"HTTP/1.1 200 OK"))
         self.assertTrue(answers.endswith(b'{"a":"1"}'))
-        self.node.asked[1].answer.callback(ToldApplied(2, Written(2, 1)))
+        self.node.asked[1].answer.callback(FakeApplied(2, Written(2, 1)))
         self.assertEqual(200, self.answer()[0])
 
     def test_what_is_sent_ahead_is_bounded(self) -> None:
@@ -531,7 +531,7 @@ class SendingAheadTests(SiteTestCase):
         self.assertEqual("producing", self.client.transport.producerState)
         self.client.send(b"x")
         self.assertEqual("paused", self.client.transport.producerState)
-        self.node.asked[0].answer.callback(ToldApplied(1, Written(1, 1)))
+        self.node.asked[0].answer.callback(FakeApplied(1, Written(1, 1)))
         self.assertEqual("producing", self.client.transport.producerState)
 
     def test_what_was_sent_ahead_of_a_hang_up_is_not_done(self) -> None:
@@ -546,7 +546,7 @@ class SendingAheadTests(SiteTestCase):
         self.node.at_once = False
         self.client.send(post(b'{"a":"b"}') * 2)
         drained = self.served.site.drained()
-        self.node.asked[0].answer.callback(ToldApplied(1, Written(1, 1)))
+        self.node.asked[0].answer.callback(FakeApplied(1, Written(1, 1)))
         self.assertEqual("close", self.answer()[1]["Connection"])
         self.successResultOf(drained)
         self.assertEqual(1, len(self.node.asked))
@@ -565,7 +565,7 @@ class DrainTests(SiteTestCase):
         self.client.send(post(b'{"a":"b"}'))
         drained = self.served.site.drained()
         self.assertNoResult(drained)
-        self.node.asked[0].answer.callback(ToldApplied(1, Written(1, 1)))
+        self.node.asked[0].answer.callback(FakeApplied(1, Written(1, 1)))
         status, headers, _body = self.answer()
         self.assertEqual((200, "close"), (status, headers["Connection"]))
         self.assertTrue(self.client.transport.disconnecting)

@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 import pytest
 from users_doubles import USERS, SharedUsers, basic
-from web_doubles import Served, ToldApplied, get
+from web_doubles import FakeApplied, Served, get
 
 from hraft import limits
 from hraft.auth.users import hash_password, hash_token, is_password
@@ -122,7 +122,9 @@ def test_users_can_change_their_own_password(site: SharedUsers) -> None:
         ("DELETE", "/b%C3%B6b", None, (404, "user_not_found")),
     ],
 )
-def test_refusals_change_nothing_and_show_no_secret(site: SharedUsers, method: str, path: str, body: Any, answer: tuple[int, str]) -> None:
+def test_refusals_change_nothing_and_show_no_secret(
+    site: SharedUsers, method: str, path: str, body: Any, answer: tuple[int, str]
+) -> None:
     """Nothing is changed, and no secret is repeated."""
     site.change("POST", "/v1/users", BOB)
     before = site.node.state_machine.state_hash()
@@ -138,7 +140,7 @@ def test_the_second_of_two_concurrent_changes_fails(site: SharedUsers) -> None:
     clients = [site.begin("PATCH", "/v1/users/bob", b'{"role":"%b"}' % role, "admin") for role in (b"read", b"admin")]
     for index, asked in enumerate([each for each in site.node.asked if each.how == "submit"][-2:], 50):
         result = site.node.state_machine.apply(index, asked.arguments[0])
-        asked.answer.callback(ToldApplied(index, result))
+        asked.answer.callback(FakeApplied(index, result))
     assert [b"200", b"409"] == [client.received()[9:12] for client in clients]
     assert "read" == site.node.state_machine.users["bob"].role
 

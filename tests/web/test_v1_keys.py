@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from web_doubles import ToldApplied, ToldLeader, WireTestCase
+from web_doubles import FakeApplied, FakeLeaderHint, WireTestCase
 
 from hraft import limits
 from hraft.errors import OutcomeUnknown, ReadFailed
@@ -334,7 +334,7 @@ class WriteTests(WireTestCase):
 class FollowerTests(WireTestCase):
     def setUp(self) -> None:
         super().setUp()
-        self.node.leads, self.node.known_leader = False, ToldLeader()
+        self.node.leads, self.node.known_leader = False, FakeLeaderHint()
 
     def test_writes_are_passed_on(self) -> None:
         """Any node takes any write; the revision is the write's, even if this node lags."""
@@ -344,7 +344,7 @@ class FollowerTests(WireTestCase):
         assert isinstance(told, Written)
         result = encode_result(Written(41, 1, told.create_revision, told.version))
         self.assertEqual("submit", self.node.asked[-1].how)
-        self.node.asked[-1].answer.callback(ToldApplied(9, result, "node1"))
+        self.node.asked[-1].answer.callback(FakeApplied(9, result, "node1"))
         reply = self.reply()
         self.assertEqual(
             (200, "node1", "41"), (reply.status, reply.headers["x-hraft-served-by"], reply.headers["x-hraft-revision"])
@@ -364,7 +364,7 @@ class FollowerTests(WireTestCase):
 
     def test_no_way_to_redirect(self) -> None:
         """An unknown leader is worth waiting for; one whose address is unknown is named."""
-        self.node.known_leader = ToldLeader(http_address=None)
+        self.node.known_leader = FakeLeaderHint(http_address=None)
         self.assertEqual("node1", self.refused(421, "not_leader", "PUT", "/v1/kv/a?redirect", b"x")["leader"]["id"])
         self.node.known_leader = None
         self.refused(503, "no_leader", "PUT", "/v1/kv/a?redirect", b"x")
@@ -372,6 +372,6 @@ class FollowerTests(WireTestCase):
 
     def test_no_foreign_headers_are_sent(self) -> None:
         """What a peer says of itself cannot add a header."""
-        self.node.known_leader = ToldLeader(node_id="n\r\nX-Evil: 1", http_address="h:1\r\nX-Evil: 1")
+        self.node.known_leader = FakeLeaderHint(node_id="n\r\nX-Evil: 1", http_address="h:1\r\nX-Evil: 1")
         for path in ("/v1/kv/a?redirect", "/v1/kv/a"):
             self.assertNotIn("x-evil", self.ask("PUT", path, b"x").headers)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from unittest import mock
 
 from twisted.internet.defer import fail
-from web_doubles import ToldLeader, WireTestCase
+from web_doubles import FakeLeaderHint, WireTestCase
 
 from hraft import limits
 from hraft.errors import ReadFailed
@@ -204,7 +204,7 @@ class ClusterTests(WireTestCase):
 
     def test_a_follower_reports_only_leader_and_members(self) -> None:
         """A follower knows who leads and who is a member, and claims no more."""
-        self.node.leads, self.node.known_leader = False, ToldLeader()
+        self.node.leads, self.node.known_leader = False, FakeLeaderHint()
         cluster = self.answered(200, "GET", "/v1/cluster")
         self.assertEqual("node1", cluster["leader"]["id"])
         for member in cluster["members"]:

@@ -289,7 +289,7 @@ class EndTests(WatchTestCase):
     def test_a_missing_leader_is_reported(self) -> None:
         """In the formats of /v1 and of etcd, and before a watch begins."""
         client = self.watch()
-        self.node.told_leaderless_seconds = limits.WATCH_LEADERLESS_SECONDS
+        self.node.fake_leaderless_seconds = limits.WATCH_LEADERLESS_SECONDS
         self.served.clock.advance(1.0)
         body, is_whole = unchunked(client.received())
         self.assertEqual(("stopping", True, True), (messages(body)[-1]["code"], is_whole, client.is_closed))

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
-from watch_doubles import ALL, ToldStream, Watched, change, delete, expected, messages, put, put_many, store, told
+from watch_doubles import ALL, FakeStream, Watched, change, delete, expected, messages, put, put_many, store, told
 
 from hraft import limits
 from hraft.kv.commands import Command, Compact, prefix_end
@@ -33,7 +33,7 @@ class HubTestCase(SynchronousTestCase):
         return [*self.watched.clock.getDelayedCalls(), *self.watched.hub._groups, *self.watched.hub._full]
 
 
-class TellingTests(HubTestCase):
+class DeliveryTests(HubTestCase):
     """Clients that read."""
 
     def test_the_first_message_has_the_start_revision(self) -> None:
@@ -454,7 +454,7 @@ class ResumingTests(SynchronousTestCase):
         for (view, _), before, stream in zip(clients, heard, streams, strict=True):
             self.assertEqual(expected(list(watched.store.changes_after(0)), view.sees), told(before + stream.data))
 
-    def finish(self, watched: Watched, streams: list[ToldStream]) -> None:
+    def finish(self, watched: Watched, streams: list[FakeStream]) -> None:
         for _ in range(1000):
             watched.settle()
             if not any(stream.is_full for stream in streams):

@@ -87,7 +87,7 @@ def _short(event: dict[str, Any]) -> str:
 
 
 @dataclass(eq=False)
-class ToldStream:
+class FakeStream:
     """A client that reads only on demand; `room_bytes` None: it reads all the time."""
 
     hub: Hub
@@ -147,9 +147,9 @@ class Watched:
         self.leaderless_seconds = 0.0
         self.hub = Hub(self.clock, lambda: self.store, watchers_count, lambda: self.leaderless_seconds)
 
-    def watch(self, view: WatchFilter = ALL, since: int | None = None, room_bytes: int | None = None) -> ToldStream:
+    def watch(self, view: WatchFilter = ALL, since: int | None = None, room_bytes: int | None = None) -> FakeStream:
         self.hub.check(since)
-        stream = ToldStream(self.hub, room_bytes)
+        stream = FakeStream(self.hub, room_bytes)
         stream.watcher = self.hub.add(view, since, stream)
         return stream
 

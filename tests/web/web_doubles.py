@@ -48,7 +48,7 @@ CONFIGURATION = Configuration({"node0": "host0:12000", "node1": "host1:12001"}, 
 
 
 @dataclass(frozen=True, slots=True)
-class ToldLeader:
+class FakeLeaderHint:
     """A leader hint, as the service gives it."""
 
     node_id: str = "node1"
@@ -57,7 +57,7 @@ class ToldLeader:
 
 
 @dataclass(frozen=True, slots=True)
-class ToldApplied:
+class FakeApplied:
     """What a proposal fires with."""
 
     index: int
@@ -80,7 +80,7 @@ class Asked:
 
 
 @dataclass
-class ToldNode:
+class FakeNode:
     """A node0 that leads or follows. The test decides when it responds."""
 
     node_id: str = "node0"
@@ -88,7 +88,7 @@ class ToldNode:
     raft_address: str = "host0:12000"
     http_address: str = "host0:11000"
     leads: bool = True
-    known_leader: ToldLeader | None = None
+    known_leader: FakeLeaderHint | None = None
     configuration: Configuration = CONFIGURATION
     state_machine: KeyValueStore = field(default_factory=KeyValueStore)
     asked: list[Asked] = field(default_factory=list)
@@ -109,7 +109,7 @@ class ToldNode:
     feature_level: int = FEATURE_LEVEL
     #: How often it was to ask its leader, and what that has said.
     looks_count: int = 0
-    told_views: Mapping[str, MemberStatus] = field(default_factory=dict)
+    fake_views: Mapping[str, MemberStatus] = field(default_factory=dict)
     #: Of backups, made so far.
     parts_count: int = 0
 
@@ -139,7 +139,7 @@ class ToldNode:
         elif self.at_once and how in ("propose", "submit"):
             index = sum(each.how in ("propose", "submit") for each in self.asked)
             leader_id = None if self.leads else self.leader_id
-            asked.answer.callback(ToldApplied(index, self.state_machine.apply(index, arguments[0]), leader_id))
+            asked.answer.callback(FakeApplied(index, self.state_machine.apply(index, arguments[0]), leader_id))
         elif self.changes_members and how == "join":
             asked.answer.callback(JoinOutcome("learner" if arguments[3] else "voter"))
         elif self.changes_members and how == "change":
@@ -190,10 +190,10 @@ class ToldNode:
         return self.known_age_seconds
 
     #: For how long it had no contact with a leader.
-    told_leaderless_seconds: float = 0.0
+    fake_leaderless_seconds: float = 0.0
 
     def leaderless_seconds(self) -> float:
-        return self.told_leaderless_seconds
+        return self.fake_leaderless_seconds
 
     def counts(self) -> Counts:
         return self.counted
@@ -202,7 +202,7 @@ class ToldNode:
         self.looks_count += 1
 
     def member_views(self) -> Mapping[str, MemberStatus]:
-        return member_statuses(self.status(), self.tick_seconds) if self.leads else self.told_views
+        return member_statuses(self.status(), self.tick_seconds) if self.leads else self.fake_views
 
     #: Voters without a connection to this node.
     disconnected: tuple[str, ...] = ()
@@ -221,8 +221,8 @@ class ToldNode:
         leader = self.leader()
         return None if leader is None else leader.node_id
 
-    def leader(self) -> ToldLeader | None:
-        return ToldLeader(self.node_id, self.raft_address, self.http_address) if self.leads else self.known_leader
+    def leader(self) -> FakeLeaderHint | None:
+        return FakeLeaderHint(self.node_id, self.raft_address, self.http_address) if self.leads else self.known_leader
 
     #: Whether the leader is connected, if there is one; and whether another one will be elected.
     is_leader_alive: bool = True
@@ -436,7 +436,7 @@ tls = {"is_used": False}
 
 
 @dataclass
-class ToldTimes:
+class FakeLeaseTimes:
     """What a lease's clock says."""
 
     ttl_seconds: int
@@ -444,10 +444,10 @@ class ToldTimes:
 
 
 @dataclass
-class ToldClock:
+class FakeLeaseClock:
     """Says of each lease that half of its time is left."""
 
-    node: ToldNode
+    node: FakeNode
     kept: list[int] = field(default_factory=list)
 
     def keep_alive(self, lease: int) -> Deferred[Any]:
@@ -461,7 +461,7 @@ class ToldClock:
         found = self.node.state_machine.lease(lease)
         if found is None:
             return fail(LeaseNotFound(f"lease {lease} does not exist"))
-        return succeed(ToldTimes(found.ttl_seconds, found.ttl_seconds * part))
+        return succeed(FakeLeaseTimes(found.ttl_seconds, found.ttl_seconds * part))
 
 
 class WorkingClock(Clock):
@@ -495,13 +495,13 @@ class Served:
         forward: bool = False,
         guard: Guard | None = None,
         clock: Any = None,
-        node: ToldNode | None = None,
+        node: FakeNode | None = None,
         connections_count: int = limits.HTTP_CONNECTIONS_COUNT,
         **sources: Any,
     ) -> None:
-        self.node = node or ToldNode()
+        self.node = node or FakeNode()
         self.clock = Clock() if clock is None else clock
-        self.lease_clock = ToldClock(self.node)
+        self.lease_clock = FakeLeaseClock(self.node)
         told: Any = self.node
         before: Any = SimpleNamespace(cluster=b"")
         self.site = HttpSite(before, self.clock, connections_count)
