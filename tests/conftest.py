@@ -35,7 +35,7 @@ SLOW_SUITES = tuple(
     ROOT / "tests" / name
     for name in (
         *("faults", "planted", "process", "simulation", "raft/test_worlds.py"),
-        *("test_fuzz_targets.py", "test_packaging.py", "web/test_v1_openapi.py"),
+        *("test_fuzz_targets.py", "test_packaging.py", "web/test_openapi.py"),
     )
 )
 #: The tutorial of the README and upgrades, with real processes, are important enough for every run.

@@ -30,8 +30,8 @@ TESTS = {
     "etcd": ("etcd",),
     "net": ("net", "peers"),
     "auth": ("auth",),
-    "web": ("web/test_permissions.py", "web/test_guard.py", "web/test_hosts.py", "web/test_dashboard.py"),
-    "client": ("client/test_credentials.py", "cli/test_users_command.py"),
+    "web": ("web/test_permissions.py", "web/test_guard.py", "web/test_guard_hosts.py", "web/test_dashboard.py"),
+    "client": ("client/test_credentials.py", "cli/test_users.py"),
     "server": ("simulation/test_lease_expiry.py", "server/test_bootstrap.py", "server/test_worker.py"),
     "cli": ("cli/test_recovery.py",),
 }

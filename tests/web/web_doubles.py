@@ -431,7 +431,7 @@ class TlsClient(Client):
         return not self.transport.connected
 
 
-#: Whether clients connect under TLS; test_over_tls.py runs most of the suite so.
+#: Whether clients connect under TLS; test_server_over_tls.py runs most of the suite so.
 tls = {"is_used": False}
 
 

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from unittest import TestCase
 
-import test_hraftd_contract
+import test_key_hraftd_contract
+import test_kv
 import test_server
 import test_site
-import test_v1_keys
 import web_doubles
 from web_doubles import Served, TlsClient, get
 
@@ -40,7 +40,7 @@ class _OverTls:
         web_doubles.tls["is_used"] = False
 
 
-for _module in (test_server, test_hraftd_contract, test_site, test_v1_keys):
+for _module in (test_server, test_key_hraftd_contract, test_site, test_kv):
     for _name, _value in vars(_module).items():
         if isinstance(_value, type) and issubclass(_value, TestCase) and _value.__module__ == _module.__name__:
             _left_out = {name: None for name in _ABOUT_SOCKETS | _NOT_AGAIN if hasattr(_value, name)}

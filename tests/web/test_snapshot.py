@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
-from test_watch import WatchTestCase, unchunked
 from twisted.internet.defer import maybeDeferred
 from watch_doubles import put
 from web_doubles import Client
@@ -16,6 +15,7 @@ from hraft.kv.store import KeyValueStore
 from hraft.node.state_machine import Backup
 from hraft.raft.types import Snapshot
 from hraft.storage.snapshots import read_layout, read_lines, verify
+from tests.web.test_watch import WatchTestCase, unchunked
 
 PATH = "/v1/snapshot"
 
