@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import sys
+from collections.abc import AsyncIterator
 from typing import Any
 
 from click.testing import CliRunner, Result
@@ -13,6 +14,58 @@ from twisted.python.failure import Failure
 from hraft.cli import main
 from hraft.cli.printing import Printing
 from hraft.cli.session import Body, Runner, Session
+from hraft.client.results import Change, KeyValue
+
+PAIR = KeyValue(b"a", b"1", 3, 7, 2, None)
+BINARY = KeyValue(b"\xff", b"\x1b[31m\x00", 4, 4, 1, 9)
+
+
+class Changes:
+    """A watch that has these changes and then ends."""
+
+    def __init__(self, changes: list[Change]) -> None:
+        self.changes = changes
+
+    async def __aenter__(self) -> AsyncIterator[Change]:
+        return self.each()
+
+    async def __aexit__(self, *_: object) -> None:
+        pass
+
+    async def each(self) -> AsyncIterator[Change]:
+        for change in self.changes:
+            yield change
+
+
+class DoubleClient:
+    """Answers with what it was given, or fails with it; remembers what was asked."""
+
+    def __init__(self, **answers: Any) -> None:
+        self.answers = answers
+        self.asked: list[tuple[str, tuple[Any, ...], dict[str, Any]]] = []
+
+    def __getattr__(self, name: str) -> Any:
+        answer = self.answers[name]
+
+        def note(arguments: tuple[Any, ...], options: dict[str, Any]) -> None:
+            self.asked.append((name, arguments, options))
+
+        async def call(*arguments: Any, **options: Any) -> Any:
+            note(arguments, options)
+            if isinstance(answer, Exception):
+                raise answer
+            return answer
+
+        async def items(*arguments: Any, **options: Any) -> AsyncIterator[Any]:
+            note(arguments, options)
+            for each in answer:
+                yield each
+
+        def watch(*arguments: Any, **options: Any) -> Any:
+            note(arguments, options)
+            return Changes(answer)
+
+        return {"items": items, "watch": watch}.get(name, call)
 
 
 class Terminal(io.StringIO):

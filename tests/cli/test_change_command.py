@@ -8,8 +8,7 @@ import time
 from pathlib import Path
 
 import pytest
-from cli_doubles import run
-from test_cli import DoubleClient
+from cli_doubles import DoubleClient, run
 
 from hraft.cli.change_command import ChangeCommand
 from hraft.client.results import Change, Event, KeyValue

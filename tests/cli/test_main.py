@@ -15,9 +15,8 @@ from typing import Any
 from unittest import TestCase
 from unittest.mock import patch
 
-from cli_doubles import DoubleSession, run
+from cli_doubles import PAIR, DoubleClient, DoubleSession, run
 from click.testing import CliRunner
-from test_cli import PAIR, DoubleClient
 
 from hraft import __version__
 from hraft.cli import main

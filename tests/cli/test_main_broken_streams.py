@@ -14,7 +14,7 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 PRINTS = """
 import sys
 sys.path[:0] = ["tests/cli", "tests"]
-from test_cli import PAIR, DoubleClient
+from cli_doubles import PAIR, DoubleClient
 from cli_doubles import DoubleSession
 from hraft.cli import main
 from hraft.cli.main import _open_closed_streams

@@ -1,0 +1,166 @@
+"""The subcommands status, members, transfer and bench, with a fake client."""
+
+from __future__ import annotations
+
+import json
+import os
+from unittest import TestCase
+from unittest.mock import patch
+
+import click
+from cli_doubles import DoubleClient, run
+
+from hraft.cli.bench import bench, requests
+from hraft.client.credentials import Credentials
+from hraft.client.errors import (
+    LoginNeeded,
+    Refused,
+    Unavailable,
+)
+from hraft.client.results import ClusterView, Member
+from hraft.limits import DELETE_KEYS_COUNT
+
+OWN = ClusterView("c", 4, "n0", (Member("n0", "a:1", "a:2", True, True, 9, 0, 0.0),))
+
+
+class Seen(DoubleClient):
+    """Nodes with a view each. Other nodes do not respond. None stands for the node that the client chooses."""
+
+    def __init__(self, views: dict[str | None, ClusterView]) -> None:
+        super().__init__(status={"me": {"id": "n0"}})
+        self.views = views
+
+    async def cluster(self, endpoint: str | None = None) -> ClusterView:
+        if endpoint not in self.views:
+            raise Unavailable(f"{endpoint} does not answer")
+        return self.views[endpoint]
+
+
+class ClusterTests(TestCase):
+    VIEW = ClusterView(
+        "c",
+        4,
+        "n0",
+        (
+            Member("n0", "a:1", "a:2", True, True),
+            Member("n1", "b:1", None, True, False, 7, 2, 0.05),
+            Member("n2", "c:1", "c:2", False, False),
+        ),
+    )
+
+    def test_members(self) -> None:
+        """Who leads, who votes, and who lags."""
+        _, out = run(DoubleClient(cluster=self.VIEW), "members")
+        self.assertEqual(["n0\tleader\ta:1\ta:2\t-\t-", "n1\tvoter\tb:1\t-\t2\t0.1 s"], out.splitlines()[:2])
+        self.assertIn("n2\tlearner", out)
+
+    def test_members_as_the_leader_sees_them(self) -> None:
+        """A follower does not have the progress of members, and any node may be named."""
+        result, out = run(Seen({None: self.VIEW, "http://a:2": OWN}), "members")
+        self.assertEqual((0, "n0\tleader\ta:1\ta:2\t0\t0.0 s\n"), (result.exit_code, out))
+
+    def test_members_where_one_that_was_removed_is_asked_first(self) -> None:
+        """It remembers who was a member, and not where: the others that were named know."""
+        past = ClusterView("c", 4, "n0", (Member("n0", "a:1", None, True, True), Member("n1", "b:1", "b:2", True, False)))
+        for command in ("members", "status"):
+            client = Seen({None: past, "http://a:1": past, "http://b:2": self.VIEW, "http://a:2": OWN})
+            _, out = run(client, command)
+            self.assertEqual(["n0"], [line.split()[0] for line in out.splitlines()], command)
+
+    def test_members_while_the_leader_is_silent(self) -> None:
+        """What the others say of who belongs is still of use."""
+        result, out = run(Seen({None: self.VIEW}), "members")
+        self.assertEqual((0, 3), (result.exit_code, len(out.splitlines())))
+
+    def test_changing_members(self) -> None:
+        """What was asked, in words or JSON; a node that is still catching up is asked for again until the time is over."""
+        client = DoubleClient(add_member="learner", remove_member=None, promote_member=None, transfer_leadership="n1")
+        self.assertEqual("n3 is a learner\n", run(client, "members", "add", "n3", "d:1", "--learner")[1])
+        self.assertEqual(("add_member", ("n3", "d:1"), {"learner": True}), client.asked[-1])
+        self.assertEqual("n3 is now a voter\n", run(client, "members", "promote", "n3")[1])
+        self.assertEqual({"id": "n3", "removed": True}, json.loads(run(client, "members", "remove", "n3", is_json=True)[1]))
+        self.assertEqual({"leader": "n1"}, json.loads(run(client, "transfer", is_json=True)[1]))
+        self.assertEqual(("transfer_leadership", (None,), {}), client.asked[-1])
+        refused = DoubleClient(remove_member=Refused("it would cost the quorum", "change_refused", 409))
+        self.assertEqual(5, run(refused, "members", "remove", "n1")[0].exit_code)
+
+    def test_no_leader(self) -> None:
+        """A script that waits for a cluster can ask for that."""
+        view = ClusterView("c", 4, None, self.VIEW.members[1:])
+        self.assertEqual(3, run(DoubleClient(cluster=view), "members")[0].exit_code)
+
+    def test_status_of_nodes_that_do_not_answer(self) -> None:
+        """Each has its line, and the exit code says that something is wrong."""
+        client = DoubleClient(cluster=self.VIEW, status=Unavailable("no answer"))
+        result, out = run(client, "status", is_json=True)
+        told = {node["id"]: node["error"] for line in out.splitlines() for node in [json.loads(line)]}
+        self.assertEqual({"n0", "n1", "n2"}, set(told))
+        self.assertEqual(("no answer", "its HTTP address is unknown"), (told["n0"], told["n1"]))
+        self.assertEqual(3, result.exit_code)
+
+    def test_status_for_people(self) -> None:
+        """The table stays narrow although a node is down, and the reason is below it."""
+        client = DoubleClient(cluster=self.VIEW, status=Unavailable("http://a:2: no response within 3 s"))
+        result, out = run(client, "status", is_terminal=True)
+        lines = click.unstyle(out).splitlines()
+        self.assertEqual(["n0", "unreachable"], lines[1].split()[:2])
+        self.assertLessEqual(max(map(len, lines)), 80)
+        self.assertIn("hraft: n0 is unreachable: http://a:2: no response within 3 s\n", result.stderr)
+        self.assertIn("no node responds", result.stderr)
+        self.assertIn("0 of 3 members online, no quorum", lines)
+
+    def test_status_in_a_narrow_terminal(self) -> None:
+        """Ids and roles are complete. Columns that do not fit are omitted instead of cutting all of them."""
+        names = ("term", "commit_index", "applied_index", "snapshot_index", "revision", "keys_count", "age_ms")
+        status = {"me": {"id": "n0"}, "role": "leader", "leader": {"id": "n0"}, "version": "1", **dict.fromkeys(names, 7)}
+        client = DoubleClient(cluster=OWN, status={**status, "feature_level": 2})
+        summary = "1 of 1 member online, tolerates no failure; feature level 2"
+        for columns, heading in (("30", "ID  ROLE    TERM  LAG  KEYS"), ("5", "ID  ROLE    TERM")):
+            with patch.dict(os.environ, COLUMNS=columns):
+                lines = run(client, "status", is_terminal=True)[1].splitlines()
+            self.assertEqual([heading, summary], [click.unstyle(lines[0]), lines[2]])
+
+    def test_status_without_a_login(self) -> None:
+        """The node answers: it is not down, and exit code 7 says what to mend."""
+        client = DoubleClient(cluster=LoginNeeded("authentication required", "unauthorized", 401))
+        self.assertEqual(7, run(client, "status")[0].exit_code)
+
+    def test_status_of_one_that_was_removed(self) -> None:
+        """It still calls itself a follower."""
+        names = ("term", "commit_index", "applied_index", "snapshot_index", "revision", "keys_count", "age_ms", "removed_index")
+        told = {"me": {"id": "n0"}, "role": "follower", "leader": {"id": "n0"}, "version": "1", **dict.fromkeys(names, 7)}
+        _, out = run(DoubleClient(cluster=self.VIEW, status=told), "status", is_json=True)
+        self.assertEqual("removed", json.loads(out.splitlines()[0])["role"])
+
+    def test_bench_can_delete_its_keys(self) -> None:
+        """One request deletes all of them at the end."""
+        [option] = [param for param in bench.params if param.name == "keys_count"]
+        self.assertEqual(DELETE_KEYS_COUNT, option.type.max)  # type: ignore[attr-defined]
+
+    def test_bench_sends_credentials(self) -> None:
+        """Or it measures how fast it is turned away."""
+        for reads in (True, False):
+            asked = requests(reads, 1, 1, Credentials.of_token("token-1"))()
+            self.assertIn(b"\r\nAuthorization: Bearer token-1\r\n", asked.partition(b"\r\n\r\n")[0] + b"\r\n")
+            self.assertNotIn(b"Authorization", requests(reads, 1, 1)())
+
+    def test_status_reports_backups(self) -> None:
+        """A script that watches a cluster must see that its backups fail; None from a node that makes none."""
+        names = ("term", "commit_index", "applied_index", "snapshot_index", "revision", "keys_count", "age_ms")
+        told = {"me": {"id": "n0"}, "role": "leader", "leader": {"id": "n0"}, "version": "1", **dict.fromkeys(names, 1)}
+        backups = {"failure": "the disk is full"}
+        for expected, status in ((backups, {**told, "backups": backups}), (None, told)):
+            _, out = run(DoubleClient(cluster=self.VIEW, status=status), "status", is_json=True)
+            self.assertEqual(expected, json.loads(out.splitlines()[0])["backups"])
+
+    def test_status_reports_alarms(self) -> None:
+        """Each alarm once, with its solution, and the lag and free space of each node."""
+        names = ("term", "commit_index", "applied_index", "snapshot_index", "revision", "keys_count", "age_ms")
+        alarm = {"kind": "disk_full", "members": ["n0"], "detail": "3 MiB left", "advice": "make room"}
+        told = {"me": {"id": "n0"}, "role": "leader", "leader": {"id": "n0"}, "version": "1", **dict.fromkeys(names, 7)}
+        status = {**told, "commit_index": 9, "alarms": [alarm], "disk": {"free_bytes": 3 * 1024 * 1024}}
+        result, out = run(DoubleClient(cluster=self.VIEW, status=status), "status")
+        self.assertEqual(1, result.stderr.count("ALARM disk_full: 3 MiB left; make room"))
+        self.assertEqual("n0 leader 7 n0 9 7 2 7 7 7 ms 3 MiB 1", out.splitlines()[0].replace("\t", " "))
+        document = json.loads(run(DoubleClient(cluster=self.VIEW, status=status), "status", is_json=True)[1].splitlines()[0])
+        self.assertEqual(([alarm], 2), (document["alarms"], document["lag"]))

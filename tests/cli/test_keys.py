@@ -1,0 +1,143 @@
+"""The subcommands for keys, without a cluster: their output for terminals, pipes and scripts."""
+
+from __future__ import annotations
+
+import io
+import json
+from contextlib import redirect_stderr
+from unittest import TestCase
+
+from cli_doubles import BINARY, PAIR, DoubleClient, run
+
+from hraft.cli.keys import read_input
+from hraft.client.results import Change, DeleteResult, Event, PutResult
+
+
+class TerminalInput(io.BytesIO):
+    """The keyboard of a terminal."""
+
+    def isatty(self) -> bool:
+        return True
+
+
+class GetTests(TestCase):
+    def test_for_a_pipe(self) -> None:
+        """The value with any bytes, and a newline. With --raw, only the value."""
+        self.assertEqual("1\n", run(DoubleClient(get=PAIR), "get", "a")[1])
+        self.assertEqual("1", run(DoubleClient(get=PAIR), "get", "a", "--raw")[1])
+
+    def test_for_a_terminal(self) -> None:
+        """Nothing that a terminal would obey: a value may come from any client."""
+        self.assertEqual("\\x1b[31m\\x00\n", run(DoubleClient(get=BINARY), "get", "a", is_terminal=True)[1])
+
+    def test_for_a_script(self) -> None:
+        """One line of JSON; bytes that are no text in base64 under a name of their own."""
+        told = json.loads(run(DoubleClient(get=BINARY), "get", "a", is_json=True)[1])
+        self.assertEqual(("/w==", "\x1b[31m\x00", 9, 4), (told["key_base64"], told["value"], told["lease"], told["mod_revision"]))
+
+    def test_a_key_that_is_not_there(self) -> None:
+        """Exit code 1, and nothing on stdout that could be taken for a value."""
+        result, out = run(DoubleClient(get=None), "get", "a")
+        self.assertEqual((1, "", "hraft: key a does not exist\n"), (result.exit_code, out, result.stderr))
+        result, out = run(DoubleClient(get=None), "get", "a", is_json=True)
+        self.assertEqual((1, "", "key_not_found"), (result.exit_code, out, json.loads(result.stderr)["error"]))
+
+    def test_the_level_is_passed_on(self) -> None:
+        """A stale read must be asked for, and only then."""
+        client = DoubleClient(get=PAIR)
+        run(client, "get", "a", "--level", "stale")
+        run(client, "get", "a")
+        self.assertEqual(["stale", "linearizable"], [options["level"] for _, _, options in client.asked])
+
+    def test_an_earlier_revision(self) -> None:
+        """The message says when the key did not exist."""
+        client = DoubleClient(get=None)
+        result, _ = run(client, "get", "a", "--revision", "7")
+        self.assertEqual("hraft: key a did not exist at revision 7\n", result.stderr)
+        self.assertEqual(7, client.asked[0][2]["revision"])
+
+
+class PutAndDeleteTests(TestCase):
+    def test_a_time_to_live(self) -> None:
+        """A key has one lifetime."""
+        client = DoubleClient(put=PutResult(b"a", 7, 7, 1))
+        run(client, "put", "a", "1", "--ttl", "60")
+        self.assertEqual(60, client.asked[0][2]["ttl_seconds"])
+        self.assertIn("either --lease or --ttl", run(client, "put", "a", "1", "--ttl", "60", "--lease", "7")[0].stderr)
+
+    def test_an_increment(self) -> None:
+        """The sum is printed. Negative numbers need no special syntax."""
+        client = DoubleClient(increment=-4)
+        self.assertEqual("-4\n", run(client, "increment", "a", "--by", "-5")[1])
+        self.assertEqual({"key": "a", "value": -4}, json.loads(run(client, "increment", "a", "--ttl", "60", is_json=True)[1]))
+        self.assertEqual(
+            [((b"a", -5), {"ttl_seconds": None}), ((b"a", 1), {"ttl_seconds": 60})], [asked[1:] for asked in client.asked]
+        )
+
+    def test_a_value_from_stdin(self) -> None:
+        """Any bytes, which an argument cannot have."""
+        client = DoubleClient(put=PutResult(b"a", 7, 7, 1))
+        result, _ = run(client, "put", "a", stdin=b"\x00\xff\n")
+        self.assertEqual((0, (b"a", b"\x00\xff\n")), (result.exit_code, client.asked[0][1]))
+
+    def test_a_value_from_a_terminal(self) -> None:
+        """The command explains what it waits for."""
+        errors = io.StringIO()
+        with redirect_stderr(errors):
+            self.assertEqual(b"1\n", read_input(TerminalInput(b"1\n")))
+        self.assertIn("Ctrl-D", errors.getvalue())
+
+    def test_conditions(self) -> None:
+        """They are passed on unchanged, and cannot be combined."""
+        client = DoubleClient(put=PutResult(b"a", 7, 7, 1))
+        run(client, "put", "a", "1", "--if-revision", "3", "--lease", "5")
+        expected = {"lease": 5, "ttl_seconds": None, "if_revision": 3, "if_absent": False}
+        self.assertEqual(expected, client.asked[0][2])
+        self.assertEqual(2, run(client, "put", "a", "1", "--if-revision", "3", "--if-absent")[0].exit_code)
+
+    def test_delete(self) -> None:
+        """Exit code 1 where there was nothing to delete."""
+        self.assertEqual(0, run(DoubleClient(delete=DeleteResult(1, 8)), "del", "a", "b")[0].exit_code)
+        self.assertEqual(1, run(DoubleClient(delete=DeleteResult(0, 8)), "del", "a", "b")[0].exit_code)
+        client = DoubleClient(delete_prefix=DeleteResult(5, 8))
+        result, out = run(client, "del", "--prefix", "a/", is_json=True)
+        self.assertEqual((0, {"deleted": 5, "revision": 8}, (b"a/",)), (result.exit_code, json.loads(out), client.asked[0][1]))
+
+    def test_delete_of_everything_is_confirmed(self) -> None:
+        """`--prefix "$UNSET"` must not empty the store."""
+        client = DoubleClient(delete_prefix=DeleteResult(5, 8))
+        result, _ = run(client, "del", "--prefix", "")
+        self.assertEqual((5, []), (result.exit_code, client.asked))
+        self.assertIn("--yes", result.stderr)
+        self.assertEqual(0, run(client, "del", "--prefix", "", "--yes")[0].exit_code)
+        self.assertEqual([("delete_prefix", (b"",), {"all_keys": True})], client.asked)
+
+    def test_delete_of_what(self) -> None:
+        """Nothing is deleted by a command line that can be read in two ways."""
+        for words in ((), ("a", "--prefix", "b"), ("a", "b", "--if-revision", "3")):
+            self.assertEqual(2, run(DoubleClient(), "del", *words)[0].exit_code, words)
+
+
+class ListAndWatchTests(TestCase):
+    def test_ls(self) -> None:
+        """Tabs in a pipe, a table on a terminal, objects for scripts."""
+        client = DoubleClient(items=[PAIR, BINARY])
+        self.assertEqual("a\t1\n\\xff\t\\x1b[31m\\x00\n", run(client, "ls")[1])
+        self.assertIn("REVISION", run(client, "ls", is_terminal=True)[1])
+        self.assertEqual(
+            ["a"], [json.loads(line)["key"] for line in run(client, "ls", "--limit", "1", is_json=True)[1].splitlines()]
+        )
+        self.assertEqual("a\n\\xff\n", run(client, "ls", "-k")[1])
+
+    def test_watch(self) -> None:
+        """Each event on a line, with its revision, so that a script can go on from there."""
+        changes = [
+            Change(7, (Event("put", b"a", 7, PAIR, None), Event("delete", b"b", 7, None, PAIR))),
+            Change(8, (Event("put", b"a", 8, PAIR, PAIR),)),
+        ]
+        client = DoubleClient(watch=changes)
+        told = run(client, "watch", "--prefix", "", "--since", "6", "--previous")[1]
+        self.assertEqual("7 put a 1\n7 delete b   (was 1)\n8 put a 1   (was 1)\n", told)
+        self.assertEqual({"prefix": b"", "since": 6, "previous": True}, client.asked[0][2])
+        self.assertEqual(2, len(run(client, "watch", "a", "--count", "1", is_json=True)[1].splitlines()))
+        self.assertEqual(2, run(client, "watch")[0].exit_code)

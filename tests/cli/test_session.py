@@ -1,0 +1,76 @@
+"""How errors become messages and exit codes."""
+
+from __future__ import annotations
+
+import json
+from types import SimpleNamespace
+from unittest import TestCase
+
+from cli_doubles import DoubleClient, run
+
+from hraft.client.errors import (
+    BadResponse,
+    Compacted,
+    ConditionFailed,
+    LeaseNotFound,
+    LimitReached,
+    LockLost,
+    LockTimeout,
+    LoginNeeded,
+    OutcomeUnknown,
+    Unavailable,
+)
+
+
+class ExitCodeTests(TestCase):
+    def test_each_error_has_its_code(self) -> None:
+        """What a script does next depends on it: try again, look first, or give up."""
+        for error, code in (
+            (ConditionFailed("x"), 1),
+            (LockTimeout("x"), 1),
+            (OutcomeUnknown("x"), 4),
+            (LeaseNotFound("x"), 5),
+            (LimitReached("x"), 5),
+            (LockLost("x"), 6),
+        ):
+            result, _ = run(DoubleClient(put=error), "put", "a", "1")
+            self.assertEqual((code, "hraft: x\n"), (result.exit_code, result.stderr), error)
+
+    def test_errors_with_advice(self) -> None:
+        """If the command line is the likely reason, the message names the options."""
+        for error, code, option in (
+            (Unavailable("no response"), 3, "--endpoints"),
+            (Unavailable("the certificate was issued by an unknown authority"), 3, "--cacert"),
+            (BadResponse("not hraft"), 5, "--endpoints"),
+            (LoginNeeded("send an Authorization header"), 7, "--user"),
+        ):
+            result, _ = run(DoubleClient(put=error), "put", "a", "1")
+            self.assertEqual((code, True), (result.exit_code, option in result.stderr), error)
+
+    def test_errors_for_scripts(self) -> None:
+        """In JSON too, on stderr, with what helps to go on."""
+        error = Compacted("gone", "compacted", 410, {"oldest_revision": 40})
+        result, _ = run(DoubleClient(get=error), "get", "a", is_json=True)
+        told = json.loads(result.stderr)
+        self.assertEqual(("compacted", 40), (told["error"], told["oldest_revision"]))
+
+    def test_a_transaction_that_is_no_json(self) -> None:
+        """The error comes before any request."""
+        result, _ = run(DoubleClient(), "txn", stdin=b"{")
+        self.assertEqual(2, result.exit_code)
+        self.assertIn("the transaction is not valid JSON", result.stderr)
+        result, _ = run(DoubleClient(), "txn", stdin=b'{"compare":[{"key":"a"}],"compare":[]}')
+        self.assertEqual(2, result.exit_code)
+        self.assertIn("'compare' occurs twice in one object", result.stderr)
+
+    def test_a_transaction_from_an_editor(self) -> None:
+        """Some editors add a byte order mark, and PowerShell writes UTF-16."""
+        for encoding in ("utf-8", "utf-8-sig", "utf-16"):
+            client = DoubleClient(_write=SimpleNamespace(body=b'{"succeeded":true}'))
+            result, _ = run(client, "txn", stdin='{"then":[{"put":{"key":"é","value":"1"}}]}'.encode(encoding))
+            self.assertEqual((0, ""), (result.exit_code, result.stderr))
+            [(_, (request,), _)] = client.asked
+            self.assertEqual('{"then":[{"put":{"key":"é","value":"1"}}]}', request.body.decode())
+
+
+#: What a leader alone says: how far each is, itself among them.
