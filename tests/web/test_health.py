@@ -76,7 +76,7 @@ class HealthTests(WireTestCase):
         words = b"[+] leader ok: node1\n[+] disk ok\nwarn: unknown check 'lead' to exclude\nreadyz check passed\n"
         self.assertEqual((200, words), (reply.status, reply.body))
 
-    def test_a_removed_node_is_live_but_not_ready(self) -> None:
+    def test_a_removed_node_is_still_live(self) -> None:
         """Otherwise a probe of one check of /livez would restart it again and again."""
         self.node.checks = WELL
         self.node.removal = NodeRemoved(7)

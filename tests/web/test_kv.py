@@ -173,7 +173,7 @@ class ReadTests(WireTestCase):
         self.refused(400, "bad_key", "GET", "/v1/kv/" + "a" * 1025)
         self.assertEqual([], self.node.asked)
 
-    def test_unknown_parameters_are_refused(self) -> None:
+    def test_invalid_parameters_are_refused(self) -> None:
         """It would be missed by who sent it, so it is named and refused."""
         for path, word in (
             ("?levle=stale", "levle"),
@@ -370,7 +370,7 @@ class FollowerTests(WireTestCase):
         self.refused(503, "no_leader", "PUT", "/v1/kv/a?redirect", b"x")
         self.assertEqual([], self.node.asked)
 
-    def test_no_foreign_headers_are_sent(self) -> None:
+    def test_a_peer_cannot_inject_headers(self) -> None:
         """What a peer says of itself cannot add a header."""
         self.node.known_leader = FakeLeaderHint(node_id="n\r\nX-Evil: 1", http_address="h:1\r\nX-Evil: 1")
         for path in ("/v1/kv/a?redirect", "/v1/kv/a"):

@@ -217,7 +217,7 @@ class RequestParserTests(TestCase):
         with self.assertRaises(Problem):
             self.read(chunked.replace(b"/1.1", b"/1.0"))
 
-    def test_a_parser_of_another_mind(self) -> None:
+    def test_headers_must_end_with_an_empty_line(self) -> None:
         """Where a version of llhttp sees the headers end at something else than an empty line, the request is refused."""
 
         def lenient(parser: RequestParser) -> object:

@@ -66,7 +66,7 @@ class TlsAloneTests(TestCase):
         self.assertTrue(self.client.transport.is_aborted and self.client.is_closed)
 
     def test_a_stop_waits_for_the_tls_shutdown(self) -> None:
-        """Which clients say; and then nothing is open."""
+        """The client confirms it, and then no connection is open."""
         self.served.clock.advance(HTTP_GRACE_SECONDS)
         drained: list[object] = []
         self.served.site.drained().addCallback(drained.append)
