@@ -15,13 +15,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from queue import SimpleQueue
 from threading import Event, Thread
-from types import SimpleNamespace
 from typing import Any, NoReturn
 
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.selectreactor import SelectReactor
 from twisted.logger import ILogObserver, LogEvent, Logger, LogLevel, globalLogPublisher
-from twisted.python import log
 from twisted.python.runtime import seconds as wall_clock_seconds
 from zope.interface import implementer
 
@@ -62,26 +60,6 @@ def use_monotonic_time(reactor: Any) -> None:
     reactor.seconds = time.monotonic
     if reactor.seconds() > time.monotonic():
         raise RuntimeError("this reactor does not support monotonic time")
-
-
-def skip_logging_context() -> None:
-    """Let Twisted's epoll reactor handle events without a logging context, which costs ten function calls for each event.
-
-    The context adds the name of the connection to messages of Twisted's old logging API, which the node's log does not show. A
-    version of Twisted that creates it in another way is not changed.
-    """
-    try:
-        from twisted.internet import epollreactor
-    except ImportError:  # Not Linux.
-        return
-
-    def call(logger: object, function: Callable[..., Any], *arguments: Any) -> Any:
-        try:
-            return function(*arguments)
-        except Exception:
-            log.err()
-
-    epollreactor.log = SimpleNamespace(**{**vars(log), "callWithLogger": call})  # type: ignore[assignment, attr-defined]
 
 
 def files_count(reactor: Any) -> int:

@@ -19,39 +19,6 @@ from hraft.raft.codec import new_entry
 from hraft.raft.types import EntryKind
 from hraft.server.process import ReactorStalls, files_count
 
-EVENTS = """
-import threading
-from twisted.internet import epollreactor, reactor, task
-from twisted.python import context, log
-from hraft.server.process import skip_logging_context
-
-class Reader:
-    def __init__(self): self.contexts = []
-    def fileno(self): return 0
-    def logPrefix(self): return "reader"
-    def connectionLost(self, reason): raise ValueError("lost")
-    def doRead(self):
-        self.contexts.append(context.get(log.ILogContext).get("system"))
-        if len(self.contexts) == 1: skip_logging_context()
-        if len(self.contexts) == 2: return ValueError("done")
-
-errors = []
-log.addObserver(lambda event: errors.append(event) if event["isError"] else None)
-reader = Reader()
-reactor.addReader(reader)
-reactor.callLater(60, reactor.stop)
-task.LoopingCall(lambda: reactor.stop() if errors else None).start(0.01)
-reactor.run()
-print(reader.contexts, len(errors))
-"""
-
-
-@pytest.mark.skipif(sys.platform != "linux", reason="Twisted uses epoll on Linux only")
-def test_events_have_no_logging_context() -> None:
-    """This fails if a new version of Twisted creates the context in another way. Errors are logged as before."""
-    done = subprocess.run([sys.executable, "-c", EVENTS], input=b"x", timeout=120, capture_output=True)
-    assert done.stdout == b"['reader', '-'] 1\n", done.stderr
-
 
 class EndingTests(SynchronousTestCase):
     """When nothing that is known may be trusted any more."""
