@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from importlib import import_module
+from importlib.machinery import BuiltinImporter, FrozenImporter, PathFinder
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -122,7 +123,12 @@ class Commands:
 def modules_of(folder: Path) -> dict[str, Any]:
     """Import the store from a directory, beside the one that is tested."""
     others = {name: module for name, module in sys.modules.items() if name.partition(".")[0] != "hraft"}
-    with mock.patch.dict(sys.modules, others, clear=True), mock.patch.object(sys, "path", [str(folder), *sys.path]):
+    # pytest's import hook would remember this directory, and look for the data files of hraft there in later tests.
+    finders = [BuiltinImporter, FrozenImporter, PathFinder]
+    with (
+        mock.patch.dict(sys.modules, others, clear=True),
+        mock.patch.multiple(sys, path=[str(folder), *sys.path], meta_path=finders),
+    ):
         return {name: import_module(name) for name in MODULES}
 
 
