@@ -170,11 +170,13 @@ def received(data: bytes) -> tuple[list[Any], bool]:
 class ReplicationTests(TestCase):
     @given(replication)
     def test_templates_write_the_same_bytes_as_the_codec(self, message: Any) -> None:
+        """Nodes of earlier releases read them."""
         name = type(message).__name__.encode()
         expected = wire.serialized({b"_command": name, **wire.MESSAGE_CODECS[name].encode(message)})
         self.assertEqual(expected, wire.encode_message(message))
 
     def test_entries_around_the_limit_of_a_value_arrive(self) -> None:
+        """Beyond it, they are split into several values."""
         overhead_bytes = new_entry(1, 1, types.EntryKind.COMMAND, b'""').size_bytes
         for size_bytes in (65534, 65535, 65536):
             entry = new_entry(1, 1, types.EntryKind.COMMAND, b'"%b"' % (b"x" * (size_bytes - overhead_bytes)))
@@ -184,6 +186,7 @@ class ReplicationTests(TestCase):
 
     @given(replication, st.integers(0))
     def test_an_incomplete_message_is_left_to_the_parser(self, message: Any, end: int) -> None:
+        """Only the parser keeps data between two reads."""
         data = wire.encode_message(message)
         part = data[: end % len(data)]
         self.assertEqual(([], part), wire.split_replication(part))

@@ -192,6 +192,12 @@ class BatchTests(TestCase):
             with self.subTest(length=length), self.assertRaises(BadMessage):
                 codec.decode_entries(data[:length])
 
+    def test_a_batch_refuses_what_a_single_line_refuses(self) -> None:
+        """Commands are decoded in one pass, which must be as strict."""
+        for name in MALFORMED.keys() - {"nothing", "two lines"}:
+            with self.subTest(name), self.assertRaises(BadMessage):
+                codec.decode_entries(LINE + MALFORMED[name])
+
     def test_an_empty_line_is_refused(self) -> None:
         """There is one way to write a batch."""
         with self.assertRaises(BadMessage):

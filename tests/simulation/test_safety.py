@@ -144,6 +144,7 @@ class SafetyTests(TestCase):
         self.assertNotIn(removed_id, leader.state.configuration.voters)
 
     def test_a_commit_that_counts_a_voter_after_its_removal_is_detected(self) -> None:
+        """From the next event on, only the new voters count."""
         leader, removed_id = self._write_that_one_follower_misses()
         index = leader.state.log.last_index
         leader.call_core(lambda core: core.remove(removed_id))

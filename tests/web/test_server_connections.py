@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from twisted.internet import tcp
@@ -21,7 +22,7 @@ from web_doubles import Client, FakeApplied, Served, get, post
 from hraft.kv.commands import Set
 from hraft.kv.results import Written
 from hraft.web.messages import Response
-from hraft.web.server import HttpConnection, ServerHeaders
+from hraft.web.server import HttpConnection
 from hraft.web.site import HttpSite
 
 
@@ -97,10 +98,14 @@ class SendingTests(SynchronousTestCase):
 class DateTests(SynchronousTestCase):
     def test_the_date_is_formatted_once_a_second(self) -> None:
         """Not for each answer, and not once for ever."""
-        common = ServerHeaders(b"c1")
-        first = common.lines(7.1)
-        self.assertIs(first, common.lines(7.9))
-        self.assertIsNot(first, common.lines(8.0))
+        served, dates = Served(), []
+        client = served.connect()
+        with patch("hraft.web.server.datetimeToString", side_effect=[b"first", b"second"]):
+            for seconds in (7.25, 0.5, 0.25):
+                served.clock.advance(seconds)
+                client.send(get("/key/a"))
+                dates.append(client.received().split(b"Date: ")[1].split()[0])
+        self.assertEqual([b"first", b"first", b"second"], dates)
 
 
 class BeginningTests(SynchronousTestCase):

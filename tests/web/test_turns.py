@@ -220,6 +220,7 @@ def test_requests_of_many_clients_are_answered_after_all_were_received() -> None
 
 
 def test_a_request_in_a_batch_may_arrive_in_parts_and_times_out() -> None:
+    """Waiting for the end of a turn changes neither the order of data nor the timeout."""
     served = Served()
     complete, incomplete, *_ = batching_clients(served)
     request = get("/key/a")
