@@ -94,7 +94,7 @@ from hraft.kv.store import KeyValueStore
 from hraft.net.addresses import url_of
 from hraft.node import NodeService
 from hraft.node.health import DISK_FULL, STATE_DIFFERS
-from hraft.peers.interface import Change
+from hraft.peers.interface import MemberChange
 from hraft.web.bodies import STEP_RECORDS_COUNT
 from hraft.web.leases import LeaseClock
 from hraft.web.messages import Request
@@ -403,13 +403,13 @@ class EtcdService:
 
     def remove_member(self, message: MemberRequest, request: Request) -> Plan[MemberListResponse]:
         """Remove a member from the cluster."""
-        return self._change_member(Change.REMOVE, message.id)
+        return self._change_member(MemberChange.REMOVE, message.id)
 
     def promote_member(self, message: MemberRequest, request: Request) -> Plan[MemberListResponse]:
         """Let a learner vote."""
-        return self._change_member(Change.PROMOTE, message.id)
+        return self._change_member(MemberChange.PROMOTE, message.id)
 
-    def _change_member(self, change: Change, number: int) -> Plan[MemberListResponse]:
+    def _change_member(self, change: MemberChange, number: int) -> Plan[MemberListResponse]:
         node_id = self._member(number)
         if node_id is None:
             raise EtcdError(NOT_FOUND, "etcdserver: member not found")
@@ -421,7 +421,7 @@ class EtcdService:
         if node_id is None:
             raise EtcdError(PRECONDITION, "etcdserver: bad leader transferee")
         return Call(
-            lambda node: node.change_member(Change.TRANSFER, node_id).addCallback(lambda _: HeaderResponse(self.header()))
+            lambda node: node.change_member(MemberChange.TRANSFER, node_id).addCallback(lambda _: HeaderResponse(self.header()))
         )
 
     def _member(self, number: int) -> str | None:

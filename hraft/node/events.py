@@ -17,7 +17,7 @@ from twisted.python.failure import Failure
 from hraft.raft.types import Configuration, Role, Snapshot
 
 #: The latest events of this node that are kept for the dashboard.
-HAPPENINGS_COUNT = 200
+KEPT_EVENTS_COUNT = 200
 
 
 ELECTION: Final = "election"
@@ -26,7 +26,7 @@ SNAPSHOT: Final = "snapshot"
 ALARM: Final = "alarm"
 
 
-class Event(msgspec.Struct, frozen=True):
+class NodeEvent(msgspec.Struct, frozen=True):
     """An event, numbered from 1. `at_seconds` is the Unix time; `words` is the text for the dashboard."""
 
     number: int
@@ -40,15 +40,15 @@ class EventHistory:
 
     def __init__(self, now: Callable[[], float] = time.time) -> None:
         self._now = now
-        self._events: deque[Event] = deque(maxlen=HAPPENINGS_COUNT)
+        self._events: deque[NodeEvent] = deque(maxlen=KEPT_EVENTS_COUNT)
         #: The number of the last event; 0 before the first one.
         self.number = 0
 
     def add(self, kind: str, words: str) -> None:
         self.number += 1
-        self._events.append(Event(self.number, self._now(), kind, words))
+        self._events.append(NodeEvent(self.number, self._now(), kind, words))
 
-    def after(self, number: int) -> tuple[Event, ...]:
+    def after(self, number: int) -> tuple[NodeEvent, ...]:
         """Return the events after that number, as far as they are still kept."""
         return tuple(each for each in self._events if each.number > number)
 

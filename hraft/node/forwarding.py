@@ -1,4 +1,4 @@
-"""Forwards requests of clients from a follower to the leader, over the connection between nodes.
+"""A follower forwards each write (PUT, POST, DELETE) and other requests to the leader, over the connection between nodes.
 
 A request is forwarded only once: a node that does not lead refuses it (C6). The transport limits the time.
 """

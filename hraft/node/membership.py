@@ -20,7 +20,7 @@ from hraft.node.events import EventLog
 from hraft.node.interface import Timing
 from hraft.node.loop import Loop
 from hraft.node.state_machine import Applier
-from hraft.peers.interface import Change, ChangeOutcome, ForwardChange, ForwardJoin, JoinOutcome, PeerIdentity
+from hraft.peers.interface import ChangeOutcome, ForwardChange, ForwardJoin, JoinOutcome, MemberChange, PeerIdentity
 from hraft.raft.node import RaftNode
 from hraft.raft.types import Configuration, EntryId, Role
 
@@ -322,10 +322,10 @@ class MembershipChanges:
         if self._node.role is not Role.LEADER:
             raise NotLeader(self._node.leader_id)
         changes = {
-            Change.REMOVE.value: self._remove,
-            Change.REPLACE.value: self._replace,
-            Change.PROMOTE.value: self._promote,
-            Change.TRANSFER.value: self._transfer,
+            MemberChange.REMOVE.value: self._remove,
+            MemberChange.REPLACE.value: self._replace,
+            MemberChange.PROMOTE.value: self._promote,
+            MemberChange.TRANSFER.value: self._transfer,
         }
         if request.change not in changes:
             raise ChangeRefused(f"unknown membership change {request.change[:40]!r}")

@@ -155,7 +155,7 @@ def on_pre_vote_response(state: RaftState, voter: str, response: PreVoteResponse
 
 
 def on_request_vote(state: RaftState, candidate: str, request: RequestVote) -> None:
-    """Vote for at most one candidate per term, if its log is up to date. The vote is persisted before it is sent (E1, E2)."""
+    """Vote for at most one candidate per term, if its log is up to date. The vote is saved before it is sent (E1, E2)."""
     is_free = state.hard_state.voted_for in (None, candidate)
     is_granted = is_free and _is_up_to_date(state, EntryId(request.last_log_term, request.last_log_index))
     if is_granted:

@@ -12,7 +12,7 @@ from twisted.logger import Logger
 
 from hraft.errors import ChangeRefused, HraftError, WrongPeer
 from hraft.node import NodeService
-from hraft.peers.interface import Change
+from hraft.peers.interface import MemberChange
 
 if TYPE_CHECKING:
     from hraft.server.join_client import JoinClient
@@ -169,7 +169,7 @@ class ClusterJoin:
         try:
             if leader.node_id == node.node_id and len(configuration.voters) > 1:
                 if self._is_time_to_hand_over():
-                    await node.change_member(Change.TRANSFER, "")
+                    await node.change_member(MemberChange.TRANSFER, "")
                 return SECONDS_BETWEEN_REPORTS
             self._led_from_seconds = None
             is_replica = node.node_id in configuration.replicas
@@ -214,7 +214,7 @@ async def leave(node: NodeService, clock: IReactorTime) -> bool:
     if node.removal is not None or not node.status().configuration.is_member(node_id):
         return True
     try:
-        await node.change_member(Change.REMOVE, node_id).addTimeout(LEAVE_TIMEOUT_SECONDS, clock)
+        await node.change_member(MemberChange.REMOVE, node_id).addTimeout(LEAVE_TIMEOUT_SECONDS, clock)
     except (HraftError, Late) as error:
         if node.removal is not None:
             return True

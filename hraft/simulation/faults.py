@@ -15,7 +15,7 @@ from twisted.python.failure import Failure
 
 from hraft.errors import ChangeRefused, NodeRemoved, NotLeader, OutcomeUnknown, PeerUnreachable, WrongPeer
 from hraft.node.environment import Conditions
-from hraft.peers.interface import Change, ChangeOutcome
+from hraft.peers.interface import ChangeOutcome, MemberChange
 from hraft.raft.node import RaftNode
 from hraft.raft.quorum import majority_count
 from hraft.raft.types import Role, Save
@@ -481,7 +481,7 @@ def remove(world: CheckedWorld, random: Random) -> None:
         if len(configuration.members) % 2:
             _change_by_leader(world, f"remove {removed}", lambda leader: leader.remove(removed))
         else:
-            _change_by_member(world, Change.REMOVE, removed)
+            _change_by_member(world, MemberChange.REMOVE, removed)
         leader = world.leader()
         if leader is not None and random.random() < _ISOLATED_SHARE:
             # The change is only in the log of this leader, and will be rolled back (M3).
@@ -496,7 +496,7 @@ def transfer(world: CheckedWorld, random: Random) -> None:
     voters = list(world.configuration.voters)
     target = random.choice(voters) if voters and random.random() < 0.7 else None
     if len(voters) % 2 == 0:
-        _change_by_member(world, Change.TRANSFER, target or "")
+        _change_by_member(world, MemberChange.TRANSFER, target or "")
         return
     _change_by_leader(world, f"transfer the leadership to {target}", lambda leader: leader.transfer(target))
 
@@ -506,7 +506,7 @@ def transfer_leadership(world: CheckedWorld) -> None:
     _change_by_leader(world, "hand over", lambda leader: leader.transfer(None))
 
 
-def _change_by_member(world: CheckedWorld, change: Change, node_id: str) -> None:
+def _change_by_member(world: CheckedWorld, change: MemberChange, node_id: str) -> None:
     """Send a request to any member, as an operator does over HTTP. It forwards the request and responds when it is done."""
     member = next((member for member in world.members() if member.is_up), None)
     if member is None or member.instance is None:
@@ -516,7 +516,7 @@ def _change_by_member(world: CheckedWorld, change: Change, node_id: str) -> None
     service = member.service
 
     def done(outcome: ChangeOutcome) -> None:
-        if change is Change.REMOVE:
+        if change is MemberChange.REMOVE:
             world.clock.schedule(0.0, None, check_committed)  # Commits are recorded after the event.
 
     def check_committed() -> None:

@@ -236,6 +236,6 @@ def pair_document(pair: KeyValue | None) -> RecordDocument | None:
     return None if pair is None else record_document(pair.key, pair.record)
 
 
-def json_answer(document: Any, status: int = 200, *varying: Header) -> Response:
+def json_response(document: Any, status: int = 200, *varying: Header) -> Response:
     """Return a response with this document as its JSON body."""
     return Response(status, _JSON, encode(document), varying)

@@ -12,7 +12,7 @@ from hraft.kv.commands import prefix_end
 from hraft.kv.encoding import Base64, Text, split
 from hraft.kv.records import Record
 from hraft.kv.store import KeyValueStore
-from hraft.web.bodies import KeyDocument, RecordDocument, fill, json_answer
+from hraft.web.bodies import KeyDocument, RecordDocument, fill, json_response
 from hraft.web.kv import AFTER
 from hraft.web.messages import Request, Response
 from hraft.web.parameters import PREFIX, Number, QueryParameters
@@ -73,7 +73,7 @@ class BrowseApi:
         query = _BROWSE.of(request)
         prefix, after, limit = PREFIX.of(query) or b"", AFTER.of(query), LIMIT.of(query) or _DEFAULT_COUNT
         touches = (Keys(prefix, prefix_end(prefix)),)
-        return Read(touches, lambda store: json_answer(_page(store, prefix, after, limit)), freshness(query))
+        return Read(touches, lambda store: json_response(_page(store, prefix, after, limit)), freshness(query))
 
 
 def _page(store: KeyValueStore, prefix: bytes, after: bytes | None, limit: int) -> BrowseDocument:

@@ -15,8 +15,8 @@ from hraft.kv.store import KeyValueStore
 from hraft.member_names import name_of
 from hraft.node import NodeService
 from hraft.node.health import ADVICE, Alarm
-from hraft.peers.interface import Change
-from hraft.web.bodies import decoded, json_answer, parse_join
+from hraft.peers.interface import MemberChange
+from hraft.web.bodies import decoded, json_response, parse_join
 from hraft.web.messages import DONE, JSON, Request, Response, go_json, headers_of
 from hraft.web.parameters import NO_PARAMETERS, bad
 from hraft.web.permissions import ADMIN, OPEN, READER
@@ -92,14 +92,14 @@ class MemberApi:
 
         def joined(outcome: Any) -> Response:
             is_done = outcome.role == "voter" or wanted.learner
-            return json_answer(MemberAddedDocument(wanted.id, outcome.role), 200 if is_done else 202)
+            return json_response(MemberAddedDocument(wanted.id, outcome.role), 200 if is_done else 202)
 
         return Call(lambda node: node.join(wanted.id, wanted.raft_address, None, wanted.learner).addCallback(joined))
 
     @app.route("/v1/cluster/members/<node>", methods=["DELETE"])
     @Endpoint(ADMIN, "Remove a member permanently", responses={200: MemberChangedDocument}, problems=("change_refused",))
     def remove(self, request: Request) -> Plan[Response]:
-        return _change(Change.REMOVE, request)
+        return _change(MemberChange.REMOVE, request)
 
     @app.route("/v1/cluster/members/<node>/replace", methods=["POST"])
     @Endpoint(
@@ -109,19 +109,19 @@ class MemberApi:
         problems=("change_refused",),
     )
     def replace(self, request: Request) -> Plan[Response]:
-        return _change(Change.REPLACE, request)
+        return _change(MemberChange.REPLACE, request)
 
     @app.route("/v1/cluster/members/<node>/id", methods=["GET"])
     @Endpoint(ADMIN, "The id with which a node without data joins under this name", responses={200: MemberIdDocument})
     def id_to_join(self, request: Request) -> Plan[Response]:
         NO_PARAMETERS.of(request)
         member = _member_in(request.path)
-        return Call(lambda node: json_answer(MemberIdDocument(node.id_to_join(member))))
+        return Call(lambda node: json_response(MemberIdDocument(node.id_to_join(member))))
 
     @app.route("/v1/cluster/members/<node>/promote", methods=["POST"])
     @Endpoint(ADMIN, "Promote a learner to voter", responses={200: MemberChangedDocument}, problems=("change_refused",))
     def promote(self, request: Request) -> Plan[Response]:
-        return _change(Change.PROMOTE, request)
+        return _change(MemberChange.PROMOTE, request)
 
     @app.route("/v1/cluster/transfer", methods=["POST"])
     @Endpoint(
@@ -136,17 +136,17 @@ class MemberApi:
         wanted = decoded(_transfers, request.body, 'JSON like {"to":"node1"}, or empty') if request.body else TransferTo()
 
         def transferred(outcome: Any) -> Response:
-            return json_answer(LeaderChangedDocument(outcome.node_id))
+            return json_response(LeaderChangedDocument(outcome.node_id))
 
-        return Call(lambda node: node.change_member(Change.TRANSFER, wanted.to or "").addCallback(transferred))
+        return Call(lambda node: node.change_member(MemberChange.TRANSFER, wanted.to or "").addCallback(transferred))
 
 
-def _change(change: Change, request: Request) -> Plan[Response]:
+def _change(change: MemberChange, request: Request) -> Plan[Response]:
     NO_PARAMETERS.of(request)
     member = _member_in(request.path)
 
     def changed(outcome: Any) -> Response:
-        return json_answer(MemberChangedDocument(outcome.node_id, outcome.index))
+        return json_response(MemberChangedDocument(outcome.node_id, outcome.index))
 
     return Call(lambda node: node.change_member(change, member).addCallback(changed))
 
@@ -334,7 +334,7 @@ class ClusterApi:
         """Return the status of this node and its store."""
         NO_PARAMETERS.of(request)
         access = {"auth": self._logins is not None, "users_hash": None if self._logins is None else self._logins.users_hash}
-        return Call(lambda node: json_answer({**store_document(node), "backups": self._backups(), **access}))
+        return Call(lambda node: json_response({**store_document(node), "backups": self._backups(), **access}))
 
     @app.route("/v1/discovery", methods=["GET"])
     @Endpoint(
@@ -346,14 +346,14 @@ class ClusterApi:
     def discovery(self, request: Request) -> Plan[Response]:
         """Report that this node belongs to a cluster, which other nodes can join."""
         NO_PARAMETERS.of(request)
-        return Call(lambda node: json_answer(DiscoveryDocument(node.node_id)))
+        return Call(lambda node: json_response(DiscoveryDocument(node.node_id)))
 
     @app.route("/v1/cluster", methods=["GET"])
     @Endpoint(READER, "All members; the leader adds their progress", responses={200: ClusterDocument}, is_open_after_removal=True)
     def cluster(self, request: Request) -> Plan[Response]:
         """Return the members of the cluster."""
         NO_PARAMETERS.of(request)
-        return Call(lambda node: json_answer(cluster_document(node)))
+        return Call(lambda node: json_response(cluster_document(node)))
 
     @app.route("/join", methods=["POST"])
     @Endpoint(ADMIN)

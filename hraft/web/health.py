@@ -60,12 +60,12 @@ class HealthApi:
 def _all_checks(request: Request, checks_of: Callable[[NodeService], tuple[Check, ...]]) -> Plan[Response]:
     query = _ALL.of(request)
     is_verbose, excluded = _VERBOSE.of(query), _EXCLUDE.of(query)
-    return Call(lambda node: health_answer(request.path, checks_of(node), is_verbose, excluded))
+    return Call(lambda node: health_response(request.path, checks_of(node), is_verbose, excluded))
 
 
 def _one_check(request: Request, checks_of: Callable[[NodeService], tuple[Check, ...]]) -> Plan[Response]:
     is_verbose = _VERBOSE.of(_ONE.of(request))
-    return Call(lambda node: health_answer(request.path, one_check(request.path, checks_of(node)), is_verbose))
+    return Call(lambda node: health_response(request.path, one_check(request.path, checks_of(node)), is_verbose))
 
 
 def one_check(path: bytes, checks: Iterable[Check]) -> tuple[Check, ...]:
@@ -77,7 +77,7 @@ def one_check(path: bytes, checks: Iterable[Check]) -> tuple[Check, ...]:
     return (by_name[name],)
 
 
-def health_answer(path: bytes, checks: Iterable[Check], is_verbose: bool, excluded: Iterable[str] = ()) -> Response:
+def health_response(path: bytes, checks: Iterable[Check], is_verbose: bool, excluded: Iterable[str] = ()) -> Response:
     """Return the result of the checks, with one line per check if `is_verbose` or if a check fails.
 
     Unknown names in `excluded` only cause a warning, because the same probe may be used with several releases.

@@ -22,7 +22,7 @@ from hraft.web.bodies import (
     KeyDocument,
     RecordDocument,
     encode,
-    json_answer,
+    json_response,
     pair_document,
     record_document,
     record_documents,
@@ -154,7 +154,7 @@ class KeyValueApi:
                 lease=lease or None,
                 prev=pair_document(previous) if put.wants_previous else UNSET,
             )
-            return json_answer(document, 200, (REVISION, b"%d" % revision), etag(revision))
+            return json_response(document, 200, (REVISION, b"%d" % revision), etag(revision))
 
         return Write(once(request, command), done, location(request, query))
 
@@ -180,7 +180,7 @@ class KeyValueApi:
             document = DeletedDocument(operation.deleted_count, revision)
             if wants_previous:
                 document.prev = pair_document(operation.previous[0])
-            return json_answer(document, 200, (REVISION, b"%d" % revision))
+            return json_response(document, 200, (REVISION, b"%d" % revision))
 
         command = _conditional(comparisons(request, key), key, delete)
         return Write(once(request, command), done, location(request, query))
@@ -290,7 +290,7 @@ class ListingApi:
                 document.kvs = yield from record_documents(page, not keys_only)
                 if page.next is not None:
                     document.next, document.next_base64 = split(page.next)
-            return json_answer(document, 200, (REVISION, b"%d" % document.revision))
+            return json_response(document, 200, (REVISION, b"%d" % document.revision))
 
         return Read((Keys(start, end),), answer, freshness(query))
 
@@ -306,7 +306,7 @@ class ListingApi:
             [deleted] = result.results
             assert isinstance(deleted, DeleteDone)
             document = DeletedDocument(deleted.deleted_count, result.revision)
-            return json_answer(document, 200, (REVISION, b"%d" % result.revision))
+            return json_response(document, 200, (REVISION, b"%d" % result.revision))
 
         command = Transaction(then=(DeleteRange(start, end),))
         return Write(once(request, command), done, location(request, query))

@@ -16,7 +16,7 @@ from hraft.errors import LeaseNotFound
 from hraft.kv.commands import CloseSession, GrantLease, OpenSession, RevokeLease
 from hraft.kv.results import LeaseEnded, LeaseGranted, Result, SessionOpened
 from hraft.kv.store import KeyValueStore
-from hraft.web.bodies import DeletedDocument, decoded, encoded_items, json_answer
+from hraft.web.bodies import DeletedDocument, decoded, encoded_items, json_response
 from hraft.web.messages import REVISION, Request, Response
 from hraft.web.parameters import NO_PARAMETERS, Number, QueryParameters, number_in
 from hraft.web.permissions import ALL_KEYS, READER, WRITER, OfLease
@@ -108,7 +108,7 @@ class LeaseApi:
         def done(result: Result) -> Response:
             assert isinstance(result, LeaseGranted)
             where = (b"Location", b"/v1/leases/%d" % result.lease)
-            return json_answer(GrantedDocument(result.lease, result.ttl_seconds), 201, where)
+            return json_response(GrantedDocument(result.lease, result.ttl_seconds), 201, where)
 
         return Write(once(request, GrantLease(wanted.ttl, request.user)), done, location(request, query))
 
@@ -121,7 +121,7 @@ class LeaseApi:
         def done(result: Result) -> Response:
             assert isinstance(result, LeaseEnded)
             document = DeletedDocument(result.deleted_count, result.revision)
-            return json_answer(document, 200, (REVISION, b"%d" % result.revision))
+            return json_response(document, 200, (REVISION, b"%d" % result.revision))
 
         return Write(once(request, RevokeLease(number_in(request.path, "lease"))), done, location(request, query))
 
@@ -132,7 +132,7 @@ class LeaseApi:
         lease = number_in(request.path, "lease")
 
         def answer(times: LeaseTimes) -> Response:
-            return json_answer(TimesDocument(lease, times.ttl_seconds, times.remaining_seconds))
+            return json_response(TimesDocument(lease, times.ttl_seconds, times.remaining_seconds))
 
         return Call(lambda _: self._clock.keep_alive(lease).addCallback(answer), (OfLease(lease),))
 
@@ -153,7 +153,7 @@ class LeaseApi:
                 raise LeaseNotFound(f"lease {lease} does not exist or has expired")
             document = LeaseDocument(lease, times.ttl_seconds, times.remaining_seconds, [], len(found.keys))
             document.keys = yield from encoded_items(map(_key_document, sorted(found.keys)[: limits.PAGE_KEYS_COUNT]))
-            return json_answer(document, 200, (REVISION, b"%d" % revision))
+            return json_response(document, 200, (REVISION, b"%d" % revision))
 
         return Call(lambda _: self._clock.times(lease).addCallback(read), touches)
 
@@ -169,7 +169,7 @@ class LeaseApi:
             page = ((lease, found) for lease in ids[:limit] if (found := store.lease(lease)) is not None)
             listed = yield from encoded_items(ListedDocument(lease, found.ttl_seconds, len(found.keys)) for lease, found in page)
             document = LeasesDocument(listed, ids[limit - 1] if len(ids) > limit else None)
-            return json_answer(document, 200, (REVISION, b"%d" % revision))
+            return json_response(document, 200, (REVISION, b"%d" % revision))
 
         return Read(ALL_KEYS, answer, freshness(query))
 
@@ -204,7 +204,7 @@ class SessionApi:
 
         def done(result: Result) -> Response:
             assert isinstance(result, SessionOpened)
-            return json_answer(SessionDocument(str(result.client)), 201)
+            return json_response(SessionDocument(str(result.client)), 201)
 
         return Write(once(request, OpenSession(request.user)), done, location(request, query))
 
@@ -214,6 +214,6 @@ class SessionApi:
         query, client = _WRITE.of(request), number_in(request.path, "client")
 
         def done(result: Result) -> Response:
-            return json_answer(SessionDocument(str(client)))
+            return json_response(SessionDocument(str(client)))
 
         return Write(once(request, CloseSession(client)), done, location(request, query))

@@ -13,7 +13,7 @@ from hraft.kv.commands import prefix_end
 from hraft.kv.encoding import Base64, Text, split
 from hraft.kv.store import KeyValueStore
 from hraft.lock_keys import Kind, LockHolder, lock_of, read_holder
-from hraft.web.bodies import STEP_RECORDS_COUNT, KeyDocument, encoded_items, json_answer
+from hraft.web.bodies import STEP_RECORDS_COUNT, KeyDocument, encoded_items, json_response
 from hraft.web.messages import Request, Response
 from hraft.web.parameters import PREFIX, Number, QueryParameters
 from hraft.web.permissions import READER, Keys
@@ -83,7 +83,7 @@ def _listed(store: KeyValueStore, prefix: bytes, limit: int) -> Steps[Response]:
                 yield
     documents = (_document(store, *lock, queues[lock]) for lock in sorted(queues)[:limit])
     locks = yield from encoded_items(documents)
-    return json_answer(LocksDocument(locks, len(queues), revision))
+    return json_response(LocksDocument(locks, len(queues), revision))
 
 
 def _document(store: KeyValueStore, name: bytes, kind: Kind, queue: list[tuple[int, bytes, int]]) -> LockDocument:

@@ -166,16 +166,16 @@ def _escaped(encoded: bytes) -> bytes:
     return encoded
 
 
-def response(answer: Response, more_lines: bytes, is_head: bool = False) -> bytes:
+def encode_response(response: Response, more_lines: bytes, is_head: bool = False) -> bytes:
     """Encode an HTTP response. `more_lines` are encoded headers. `is_head`: omit the body."""
     # With 304, it would have to be the length of the cached response.
-    length_line = b"" if answer.status == 304 or answer.stream is not None else b"Content-Length: %d\r\n" % len(answer.body)
+    length_line = b"" if response.status == 304 or response.stream is not None else b"Content-Length: %d\r\n" % len(response.body)
     return b"%b%b%b%b\r\n%b" % (
-        _first_lines(answer.status, answer.headers),
-        b"".join(map(_header_line, answer.varying)) if answer.varying else b"",
+        _first_lines(response.status, response.headers),
+        b"".join(map(_header_line, response.varying)) if response.varying else b"",
         more_lines,
         length_line,
-        b"" if is_head else answer.body,
+        b"" if is_head else response.body,
     )
 
 

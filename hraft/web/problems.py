@@ -12,7 +12,7 @@ from twisted.web.http import datetimeToString
 from hraft import errors, limits
 from hraft.net.addresses import url_of
 from hraft.node import LeaderHint
-from hraft.web.messages import CLUSTER, REASONS, Response, header, headers_of, response
+from hraft.web.messages import CLUSTER, REASONS, Response, encode_response, header, headers_of
 
 CONTENT_TYPE: Final = b"application/problem+json"
 
@@ -50,16 +50,16 @@ class Problem(Exception):
             document.pop("outcome", None)
         return msgspec.json.encode(document)
 
-    def answer(self, method: bytes = b"") -> Response:
+    def response(self, method: bytes = b"") -> Response:
         """Return the response to a request with this method."""
         headers = headers_of(CONTENT_TYPE, *(header(name, value) for name, value in self.headers.items()))
         return Response(self.status, headers, self.body(method))
 
-    def response(self) -> bytes:
+    def encoded(self) -> bytes:
         """Return an encoded HTTP response that closes the connection, for use before a request is complete."""
         if self.status == 503:
             self.members["error"] = ETCD_ERROR
-        return response(self.answer(), b"Date: %b\r\nConnection: close\r\n" % datetimeToString())
+        return encode_response(self.response(), b"Date: %b\r\nConnection: close\r\n" % datetimeToString())
 
 
 def retry_later(code: str, detail: str, **members: object) -> Problem:

@@ -21,7 +21,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.web.http import datetimeToLogString
 
 from hraft.errors import printable
-from hraft.web.bodies import json_answer
+from hraft.web.bodies import json_response
 from hraft.web.messages import Request, Response
 from hraft.web.parameters import Number, QueryParameters
 from hraft.web.permissions import ADMIN, Keys
@@ -180,7 +180,7 @@ class RequestsApi:
         def ask(_: object) -> Deferred[Response]:
             sample = Sample()
             waiting: Deferred[Response] = Deferred(lambda _: timer.cancel())
-            timer = self._clock.callLater(seconds, lambda: waiting.callback(json_answer(sample.document(seconds))))
+            timer = self._clock.callLater(seconds, lambda: waiting.callback(json_response(sample.document(seconds))))
             self._observers.append(sample)
             return waiting.addBoth(self._end, sample)
 

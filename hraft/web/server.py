@@ -35,7 +35,7 @@ from hraft.net.sockets import send
 from hraft.turn_share import SLICE_SECONDS, DeferredCall
 from hraft.web.http2 import PREFACE, Application, Http2Connection
 from hraft.web.memory import UNCOUNTED_BYTES, MemoryBudget
-from hraft.web.messages import CLOSE, CLUSTER, Request, Response, address_of, chunk, response
+from hraft.web.messages import CLOSE, CLUSTER, Request, Response, address_of, chunk, encode_response
 from hraft.web.problems import NOT_DONE, Problem, stopping
 from hraft.web.request_parser import RequestParser
 from hraft.web.turns import Scheduler
@@ -239,7 +239,7 @@ class HttpConnection(protocol.Protocol):
         """
         if self._state is CLOSING:
             return
-        self._end(problem.response())
+        self._end(problem.encoded())
         self._site.refused(self)
         self._start_timer(REFUSED_LINGER_SECONDS, self._close)
 
@@ -345,12 +345,12 @@ class HttpConnection(protocol.Protocol):
                 self._has_asked = True
                 if requests.is_last:
                     self._is_last = True
-                answer = self._api.answer(self._api.find(request.method, request.path), request)
-                if isinstance(answer, Response):
-                    self._answered(answer)
+                response = self._api.answer(self._api.find(request.method, request.path), request)
+                if isinstance(response, Response):
+                    self._answered(response)
                 else:
-                    self._waiting = answer
-                    answer.addCallback(self._answered)
+                    self._waiting = response
+                    response.addCallback(self._answered)
         except Problem as problem:
             self.refuse(problem)
         finally:
@@ -398,10 +398,10 @@ class HttpConnection(protocol.Protocol):
             self._unsent += b"HTTP/1.1 100 Continue\r\n\r\n"
             self._send()
 
-    def _answered(self, answer: Response) -> None:
+    def _answered(self, response: Response) -> None:
         if self._scheduler.is_over and not self._is_serving:
             # One event can answer many requests, for example a heartbeat response that confirms the leader.
-            self._scheduler.later(lambda: self._answered(answer))
+            self._scheduler.later(lambda: self._answered(response))
             return
         request, self._waiting = self._current_request, None
         if request is None:  # The client has disconnected.
@@ -410,22 +410,22 @@ class HttpConnection(protocol.Protocol):
         common = self._common
         lines = common.lines if now < common.valid_until_seconds else common.renewed(now)
         is_without_body = request.method == b"HEAD"
-        if answer.stream is not None and CLOSE in answer.headers:
+        if response.stream is not None and CLOSE in response.headers:
             self._is_last = True
         elif self._is_last:
             lines += b"Connection: close\r\n"
-        if answer.stream is not None and not is_without_body:
-            self._stream(answer, lines)
+        if response.stream is not None and not is_without_body:
+            self._stream(response, lines)
             return
         self._current_request = None
-        if len(answer.body) > ANSWER_PORTION_BYTES and not is_without_body:
-            self._rest = memoryview(answer.body)
+        if len(response.body) > ANSWER_PORTION_BYTES and not is_without_body:
+            self._rest = memoryview(response.body)
             if self._count():
                 is_without_body = True  # `_send` sends it in portions.
             else:
                 self._rest = memoryview(b"")
-                answer = self._memory.undelivered(request.method).answer(request.method)
-        self._unsent += response(answer, lines, is_without_body)
+                response = self._memory.undelivered(request.method).response(request.method)
+        self._unsent += encode_response(response, lines, is_without_body)
         if self._rest or len(self._unsent) > PIPELINED_BYTES:
             self._send()
         if self._is_last and not self._rest:
@@ -433,18 +433,18 @@ class HttpConnection(protocol.Protocol):
         elif not self._is_serving and self._later is None:
             self._serve(now)
 
-    def _stream(self, answer: Response, lines: bytes) -> None:
+    def _stream(self, response: Response, lines: bytes) -> None:
         """Begin a response without a known end. An HTTP/1.0 client needs no chunks, because its connection ends with it."""
-        assert answer.stream is not None
+        assert response.stream is not None
         self._state = STREAMING
         is_chunked = not self._requests.is_http_1_0
         lines += b"Transfer-Encoding: chunked\r\n" if is_chunked else b""
-        self._unsent += response(answer, lines)
+        self._unsent += encode_response(response, lines)
         self._send()
         self._streamed = StreamedResponse(self, self.transport, self._memory, is_chunked)
         if self._is_full:
             self._streamed.pause()
-        answer.stream(self._streamed)
+        response.stream(self._streamed)
 
     def _send(self) -> None:
         unsent, self._unsent = self._unsent, b""
@@ -491,8 +491,8 @@ class HttpConnection(protocol.Protocol):
         self._state = RECEIVING if is_receiving else IDLE
         self._waiting_since_seconds = now
         if self._timer is None:
-            self._timer = self._clock.callLater(self._timeout_seconds, self._due)
-        elif is_receiving and self._timer.getTime() > now + self._timeout_seconds:  # An earlier timer is rescheduled in _due.
+            self._timer = self._clock.callLater(self._timeout_seconds, self._close_idle_connection)
+        elif is_receiving and self._timer.getTime() > now + self._timeout_seconds:  # An earlier timer restarts itself.
             self._timer.reset(self._timeout_seconds)
 
     @property
@@ -500,14 +500,17 @@ class HttpConnection(protocol.Protocol):
         is_receiving = self._state is RECEIVING
         return limits.REQUEST_TIMEOUT_SECONDS if is_receiving else limits.IDLE_CONNECTION_TIMEOUT_SECONDS
 
-    def _due(self) -> None:
-        """Time out, or restart the timer: it is not rescheduled for each request, so it can fire early."""
+    def _close_idle_connection(self) -> None:
+        """Close the connection if it was idle for too long, or with 408 if its request is still incomplete.
+
+        The timer is not rescheduled for each request, so it can fire early.
+        """
         self._timer = None
         if self._state not in (IDLE, RECEIVING):
             return
         seconds_left = self._waiting_since_seconds + self._timeout_seconds - self._clock.seconds()
         if seconds_left > 0:
-            self._timer = self._clock.callLater(seconds_left, self._due)
+            self._timer = self._clock.callLater(seconds_left, self._close_idle_connection)
         elif self._state is RECEIVING:
             detail = f"the request did not arrive completely within {limits.REQUEST_TIMEOUT_SECONDS:g} s"
             self.refuse(Problem(408, "too_slow", detail, outcome=NOT_DONE))

@@ -27,7 +27,7 @@ from hraft.web.bodies import (
     bad_body,
     decoded,
     fill,
-    json_answer,
+    json_response,
     members_count,
     pair_document,
     record_documents,
@@ -268,7 +268,7 @@ class TransactionApi:
             assert isinstance(result, Transacted)
             results = yield from _results(transaction, result)
             document = TransactionDocument(result.succeeded, result.revision, results)
-            return json_answer(document, 200, (REVISION, b"%d" % result.revision))
+            return json_response(document, 200, (REVISION, b"%d" % result.revision))
 
         return Write(once(request, transaction), answer, location(request, query))
 

@@ -25,7 +25,7 @@ from hraft.kv.results import Result
 from hraft.kv.store import KeyValueStore
 from hraft.kv.users import Role, Rule, RuleRecord, User, check_user, rule_of
 from hraft.node import NodeService
-from hraft.web.bodies import bad_body, decoded, json_answer
+from hraft.web.bodies import bad_body, decoded, json_response
 from hraft.web.messages import Request, Response
 from hraft.web.parameters import NO_PARAMETERS
 from hraft.web.permissions import ADMIN, READER, forbidden
@@ -192,9 +192,9 @@ class UsersApi:
         """Return the user, so that clients can hide operations that would be refused."""
         NO_PARAMETERS.of(request)
         if self._logins is None:
-            return json_answer(UserDocument(None, "admin", None))
+            return json_response(UserDocument(None, "admin", None))
         user = self._user(self._logins, request)
-        return json_answer(UserDocument(user.name, user.role, _keys_of(user)))
+        return json_response(UserDocument(user.name, user.role, _keys_of(user)))
 
     @app.route("/v1/user/password", methods=["PUT"])
     @Endpoint(
@@ -237,7 +237,7 @@ class UsersApi:
 
         def answer(store: KeyValueStore) -> Response:
             users = (*store.users.values(), *logins.file_users.values())
-            return json_answer(UsersDocument([*map(_listed, users)]))
+            return json_response(UsersDocument([*map(_listed, users)]))
 
         return Read((), answer)
 
@@ -321,7 +321,7 @@ class UsersApi:
                 raise Problem(422, "too_many_tokens", detail, outcome=NOT_DONE)
             return replace(user, tokens=(*user.tokens, hash_token(token)))
 
-        return self._change(_name_in(request), changed, lambda _: json_answer(TokenDocument(token), 201))
+        return self._change(_name_in(request), changed, lambda _: json_response(TokenDocument(token), 201))
 
     @app.route("/v1/users/<user>/tokens", methods=["DELETE"])
     @Endpoint(ADMIN, "Revoke all tokens of a user", responses={200: UserChangedDocument}, problems=_CHANGE_PROBLEMS)
@@ -363,6 +363,6 @@ class UsersApi:
         def answer(store: KeyValueStore) -> Response:
             file_users = {} if self._logins is None else self._logins.file_users
             has_admin = any(user.role == "admin" for user in {**store.users, **file_users}.values())
-            return json_answer(UserChangedDocument(name, name in file_users, has_admin), status)
+            return json_response(UserChangedDocument(name, name in file_users, has_admin), status)
 
         return lambda result: Read((), answer)

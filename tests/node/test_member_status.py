@@ -6,7 +6,7 @@ import pytest
 from clusters import CLUSTER_ID, Cluster
 
 from hraft.node.health import DATA_LOST
-from hraft.peers.interface import Change
+from hraft.peers.interface import MemberChange
 from hraft.storage.files import MemoryFileSystem
 from hraft.storage.storage import Storage
 
@@ -50,6 +50,6 @@ def test_a_member_that_has_lost_its_log_is_an_alarm() -> None:
     assert alarm is not None
     assert (member.node_id,) == alarm.members
     member.crash()
-    cluster.wait_for(cluster.the_leader().service.change_member(Change.REPLACE, member.node_id))
+    cluster.wait_for(cluster.the_leader().service.change_member(MemberChange.REPLACE, member.node_id))
     cluster.run(0.1)
     assert alarms.get(DATA_LOST) is None

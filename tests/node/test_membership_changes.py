@@ -7,7 +7,7 @@ from clusters import ELECTION_TIMEOUT_SECONDS, Cluster, Member, Outcome
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraft.errors import ChangeRefused, NotLeader, OutcomeUnknown, PeerUnreachable
-from hraft.peers.interface import Change, ChangeOutcome, ForwardChange, JoinOutcome
+from hraft.peers.interface import ChangeOutcome, ForwardChange, JoinOutcome, MemberChange
 from hraft.raft.types import AppendEntries
 
 
@@ -18,7 +18,7 @@ class MembershipChangeTests(SynchronousTestCase):
         self.cluster = Cluster().bootstrap(3)
         self.node0, self.node1, self.node2 = self.cluster.members.values()
 
-    def change(self, change: Change, node_id: str, by: Member | None = None) -> Outcome:
+    def change(self, change: MemberChange, node_id: str, by: Member | None = None) -> Outcome:
         return self.cluster.wait_for((by or self.node1).service.change_member(change, node_id))
 
     def voters(self) -> list[str]:
@@ -39,11 +39,11 @@ class MembershipChangeTests(SynchronousTestCase):
 
     def test_remove_a_follower(self) -> None:
         """Done when it is committed; asked again, done as well."""
-        outcome = self.change(Change.REMOVE, "node2")
+        outcome = self.change(MemberChange.REMOVE, "node2")
         self.assertEqual("node2", outcome.value.node_id)
         self.assertEqual(["node0", "node1"], self.voters())
         self.assertEqual(outcome.value.index, self.node0.service.status().last.index)
-        self.assertEqual(ChangeOutcome(0, "node2"), self.change(Change.REMOVE, "node2").value)
+        self.assertEqual(ChangeOutcome(0, "node2"), self.change(MemberChange.REMOVE, "node2").value)
 
     @pytest.mark.scenario("M10")
     def test_remove_the_leader(self) -> None:
@@ -53,7 +53,7 @@ class MembershipChangeTests(SynchronousTestCase):
                 self.setUp()
                 by = self.cluster.members[by.node_id]
                 began = self.cluster.clock.seconds()
-                outcome = self.change(Change.REMOVE, "node0", by)
+                outcome = self.change(MemberChange.REMOVE, "node0", by)
                 assert outcome.error is None, outcome
                 self.assertLess(self.cluster.clock.seconds() - began, ELECTION_TIMEOUT_SECONDS)
                 self.assertEqual(["node1", "node2"], self.voters())
@@ -65,25 +65,25 @@ class MembershipChangeTests(SynchronousTestCase):
         self.node2.crash()
         self.cluster.run(2 * ELECTION_TIMEOUT_SECONDS)
         for node_id in ("node0", "node1"):
-            reason = self.refusal(self.change(Change.REMOVE, node_id))
+            reason = self.refusal(self.change(MemberChange.REMOVE, node_id))
             self.assertIn(f"without '{node_id}' the cluster would have no quorum: node2 does not respond", reason)
         self.assertEqual("node0", self.cluster.the_leader().node_id)
-        self.assertIsNone(self.change(Change.REMOVE, "node2").error)
+        self.assertIsNone(self.change(MemberChange.REMOVE, "node2").error)
 
     def test_unknown_members_are_named_in_the_error(self) -> None:
         """Who is no member is named."""
-        self.assertIn("'x' is not a member", self.refusal(self.change(Change.REMOVE, "x")))
-        self.assertIn("'x' is not a learner", self.refusal(self.change(Change.PROMOTE, "x")))
-        self.assertIn("'x' is not a voter", self.refusal(self.change(Change.TRANSFER, "x")))
+        self.assertIn("'x' is not a member", self.refusal(self.change(MemberChange.REMOVE, "x")))
+        self.assertIn("'x' is not a learner", self.refusal(self.change(MemberChange.PROMOTE, "x")))
+        self.assertIn("'x' is not a voter", self.refusal(self.change(MemberChange.TRANSFER, "x")))
         outcome = Outcome(self.node0.transport.receive_request("node1", ForwardChange("praise", "node1")))
         self.assertIn("unknown membership change 'praise'", self.refusal(outcome))
 
     def test_the_last_member_cannot_be_removed(self) -> None:
         """And not further."""
-        self.assertIsNone(self.change(Change.REMOVE, "node1", self.node2).error)
-        self.assertIsNone(self.change(Change.REMOVE, "node0", self.node2).error)
+        self.assertIsNone(self.change(MemberChange.REMOVE, "node1", self.node2).error)
+        self.assertIsNone(self.change(MemberChange.REMOVE, "node0", self.node2).error)
         self.assertEqual(["node2"], self.voters())
-        self.assertIn("is the only voter", self.refusal(self.change(Change.REMOVE, "node2", self.node2)))
+        self.assertIn("is the only voter", self.refusal(self.change(MemberChange.REMOVE, "node2", self.node2)))
 
     def test_a_replica_stays_one_until_it_is_promoted(self) -> None:
         """It is fed, has no vote, and survives a change of leaders as what it is."""
@@ -92,12 +92,12 @@ class MembershipChangeTests(SynchronousTestCase):
         self.cluster.write_many(20)
         self.cluster.run(5.0)
         self.assertEqual(3, len(self.voters()))
-        self.assertEqual("node1", self.change(Change.TRANSFER, "node1").value.node_id)
+        self.assertEqual("node1", self.change(MemberChange.TRANSFER, "node1").value.node_id)
         self.cluster.run(5.0)
         self.assertEqual(("node3",), self.cluster.the_leader().service.status().configuration.replicas)
-        self.assertIsNone(self.change(Change.PROMOTE, "node3").error)
+        self.assertIsNone(self.change(MemberChange.PROMOTE, "node3").error)
         self.assertEqual(["node0", "node1", "node2", "node3"], self.voters())
-        self.assertEqual(ChangeOutcome(0, "node3"), self.change(Change.PROMOTE, "node3").value)
+        self.assertEqual(ChangeOutcome(0, "node3"), self.change(MemberChange.PROMOTE, "node3").value)
         outcome = self.cluster.wait_for(self.node1.service.join("node3", "node3:12000", False, True))
         self.assertEqual(JoinOutcome("voter"), outcome.value)
 
@@ -110,45 +110,45 @@ class MembershipChangeTests(SynchronousTestCase):
         )
         self.cluster.write_many(20)
         self.cluster.run(2 * ELECTION_TIMEOUT_SECONDS)
-        self.assertIn("'node3' has not caught up: it lacks ", self.refusal(self.change(Change.PROMOTE, "node3")))
+        self.assertIn("'node3' has not caught up: it lacks ", self.refusal(self.change(MemberChange.PROMOTE, "node3")))
         self.assertEqual(3, len(self.voters()))
 
     def test_leadership_can_be_transferred(self) -> None:
         """The target is a named member, the best member, or the current leader."""
-        self.assertEqual("node2", self.change(Change.TRANSFER, "node2").value.node_id)
+        self.assertEqual("node2", self.change(MemberChange.TRANSFER, "node2").value.node_id)
         self.assertEqual("node2", self.cluster.the_leader().node_id)
-        outcome = self.change(Change.TRANSFER, "")
+        outcome = self.change(MemberChange.TRANSFER, "")
         self.assertIn(outcome.value.node_id, ("node0", "node1"))
         leader = self.cluster.the_leader().node_id
-        self.assertEqual(ChangeOutcome(0, leader), self.change(Change.TRANSFER, leader).value)
+        self.assertEqual(ChangeOutcome(0, leader), self.change(MemberChange.TRANSFER, leader).value)
 
     def test_transfer_to_one_that_is_cut_off(self) -> None:
         """It does not take over, which is reported in time, and nothing else has changed."""
         self.cluster.network.isolate("node2", self.cluster.members)
-        outcome = self.change(Change.TRANSFER, "node2")
+        outcome = self.change(MemberChange.TRANSFER, "node2")
         self.assertIn("node2 did not take over in time: node0 is still the leader", self.refusal(outcome))
         self.assertIsNone(self.cluster.write("a", "1").error)
 
     def test_the_leader_is_cut_off_with_the_change(self) -> None:
         """The outcome is unknown, and a client that retries gets the result."""
         self.cluster.network.isolate("node0", self.cluster.members)
-        outcome = self.change(Change.REMOVE, "node2", self.node0)
+        outcome = self.change(MemberChange.REMOVE, "node2", self.node0)
         self.assertIsInstance(outcome.error, (OutcomeUnknown, NotLeader))
         self.cluster.network.heal()
-        self.assertIsNone(self.change(Change.REMOVE, "node2", self.node0).error)
+        self.assertIsNone(self.change(MemberChange.REMOVE, "node2", self.node0).error)
         self.assertEqual(["node0", "node1"], self.voters())
 
     def test_changes_fail_in_time_without_a_leader(self) -> None:
         """In bounded time."""
         self.node0.crash()
         self.node2.crash()
-        outcome = self.change(Change.REMOVE, "node0")
+        outcome = self.change(MemberChange.REMOVE, "node0")
         self.assertIsInstance(outcome.error, (NotLeader, PeerUnreachable))
 
     @pytest.mark.scenario("M13")
     def test_a_removed_id_is_refused_before_dialling(self) -> None:
         """Its old node may be gone, and that is not the reason."""
-        self.change(Change.REMOVE, "node2")
+        self.change(MemberChange.REMOVE, "node2")
         self.node2.crash()
         outcome = self.cluster.wait_for(self.node1.service.join("node2", "node2:12000", True))
         self.assertIn(

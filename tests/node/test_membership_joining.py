@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from hraft import limits
 from hraft.errors import ChangeRefused, NotLeader, PeerUnreachable, WrongPeer
-from hraft.peers.interface import Change, ForwardJoin, JoinOutcome, PeerIdentity, Receivers
+from hraft.peers.interface import ForwardJoin, JoinOutcome, MemberChange, PeerIdentity, Receivers
 from hraft.raft.types import AppendEntries, AppendEntriesResponse, Envelope
 from hraft.storage.files import MemoryFileSystem
 from hraft.storage.storage import Storage
@@ -324,13 +324,13 @@ def test_a_member_finds_the_leader_whose_removal_was_rolled_back() -> None:
     old_leader = cluster.the_leader()
     member, new_leader, *others = cluster.followers()
     cluster.network.partition([old_leader.node_id, member.node_id], [new_leader.node_id, *(other.node_id for other in others)])
-    old_leader.service.change_member(Change.REMOVE, new_leader.node_id).addErrback(lambda _: None)
+    old_leader.service.change_member(MemberChange.REMOVE, new_leader.node_id).addErrback(lambda _: None)
     cluster.run_until(lambda: new_leader.node_id in member.service.status().configuration.removed, "the removal arrives")
     cluster.run(0.1)  # It is saved.
     old_leader.crash()
     member.crash()
     cluster.elect()
-    cluster.wait_for(new_leader.service.change_member(Change.TRANSFER, new_leader.node_id))
+    cluster.wait_for(new_leader.service.change_member(MemberChange.TRANSFER, new_leader.node_id))
     assert cluster.the_leader() is new_leader
     cluster.network.heal()
     member.address = "elsewhere:12000"
@@ -419,7 +419,7 @@ def test_the_own_address_of_a_leader() -> None:
     node0.start()
     leader = cluster.elect()
     if leader is not node0:
-        cluster.wait_for(leader.service.change_member(Change.TRANSFER, "node0"))
+        cluster.wait_for(leader.service.change_member(MemberChange.TRANSFER, "node0"))
     refused = cluster.wait_for(node0.service.join("node0", "third:12000", False)).error
     assert isinstance(refused, ChangeRefused)
     assert refused.temporary

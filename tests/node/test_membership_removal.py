@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from hraft.errors import NodeRemoved
 from hraft.node.interface import Precautions
-from hraft.peers.interface import Change
+from hraft.peers.interface import MemberChange
 from hraft.raft.types import PreVote
 
 
@@ -20,7 +20,7 @@ class RemovalTests(SynchronousTestCase):
         self.node0, self.node1, self.node2 = self.cluster.members.values()
 
     def remove(self, node_id: str) -> int:
-        outcome = self.cluster.wait_for(self.node1.service.change_member(Change.REMOVE, node_id))
+        outcome = self.cluster.wait_for(self.node1.service.change_member(MemberChange.REMOVE, node_id))
         assert outcome.error is None, outcome
         index: int = outcome.value.index
         return index
@@ -36,7 +36,7 @@ class RemovalTests(SynchronousTestCase):
             service.propose(set_command("a", "1")),
             service.submit(set_command("a", "1")),
             service.confirm_read(),
-            service.change_member(Change.TRANSFER, ""),
+            service.change_member(MemberChange.TRANSFER, ""),
             service.join("node9", "node9:12000"),
         ):
             error = Outcome(asked).error
@@ -132,7 +132,7 @@ class ReapingTests(SynchronousTestCase):
         cluster.members["node3"].crash()
         cluster.run(15.0)
         for node_id in ("node1", "node0"):
-            cluster.wait_for(cluster.members["node0"].service.change_member(Change.TRANSFER, node_id))
+            cluster.wait_for(cluster.members["node0"].service.change_member(MemberChange.TRANSFER, node_id))
         cluster.run(15.0)
         self.assertEqual(4, len(self.voters(cluster)))
         cluster.run(8.0)

@@ -9,7 +9,7 @@ from twisted.internet.task import deferLater
 from hraft.errors import ChangeRefused
 from hraft.feature_level import FEATURE_LEVEL
 from hraft.member_names import name_of
-from hraft.peers.interface import Change, JoinOutcome
+from hraft.peers.interface import JoinOutcome, MemberChange
 
 
 def newcomer(cluster: Cluster, name: str = "node2", place: str = "") -> Member:
@@ -26,7 +26,7 @@ def join(cluster: Cluster, member: Member) -> Outcome:
     return cluster.wait_for(cluster.the_leader().service.join(member.node_id, member.address, True))
 
 
-def change(cluster: Cluster, kind: Change, name: str) -> Outcome:
+def change(cluster: Cluster, kind: MemberChange, name: str) -> Outcome:
     return cluster.wait_for(cluster.the_leader().service.change_member(kind, name))
 
 
@@ -46,7 +46,7 @@ def test_a_replaced_member_keeps_its_name() -> None:
     old.crash()
     new = newcomer(cluster)
     assert "hraft members replace node2" in reason(join(cluster, new))
-    assert change(cluster, Change.REPLACE, "node2").value.node_id == "node2"
+    assert change(cluster, MemberChange.REPLACE, "node2").value.node_id == "node2"
     assert join(cluster, new).value == JoinOutcome("voter")
     cluster.settle()
     for member in cluster.running():
@@ -65,7 +65,7 @@ def test_the_votes_of_a_lost_disk_do_not_count_again() -> None:
     cluster = Cluster().bootstrap(3)
     old = cluster.members.pop("node2")
     old.crash()
-    change(cluster, Change.REPLACE, "node2")
+    change(cluster, MemberChange.REPLACE, "node2")
     new = newcomer(cluster)
     join(cluster, new)
     cluster.settle()
@@ -80,7 +80,7 @@ def test_a_member_that_responds_is_not_replaced() -> None:
     """Neither the leader nor a follower. And a new node with its name must take another one."""
     cluster = Cluster().bootstrap(3)
     for name in ("node0", "node1"):
-        assert "responds and has its data" in reason(change(cluster, Change.REPLACE, name))
+        assert "responds and has its data" in reason(change(cluster, MemberChange.REPLACE, name))
         double = newcomer(cluster, name, "-again")
         refusal = reason(join(cluster, double))
         assert "start the new node with another --id" in refusal
@@ -93,7 +93,7 @@ def test_replacing_needs_a_quorum() -> None:
     cluster = Cluster().bootstrap(3)
     _, node1, node2 = cluster.members.values()
     node1.crash()
-    outcome = Outcome(cluster.the_leader().service.change_member(Change.REPLACE, "node1"))
+    outcome = Outcome(cluster.the_leader().service.change_member(MemberChange.REPLACE, "node1"))
     node2.crash()
     cluster.run_until(lambda: outcome.is_over, "an answer")
     assert outcome.error is not None
@@ -104,7 +104,7 @@ def test_two_machines_with_one_name() -> None:
     """Both want to replace the same member at the same time. One does; the other one is refused."""
     cluster = Cluster().bootstrap(3)
     cluster.members.pop("node2").crash()
-    outcomes = [Outcome(cluster.the_leader().service.change_member(Change.REPLACE, "node2")) for _ in range(2)]
+    outcomes = [Outcome(cluster.the_leader().service.change_member(MemberChange.REPLACE, "node2")) for _ in range(2)]
     cluster.run_until(lambda: all(outcome.is_over for outcome in outcomes), "both answers")
     assert [None, None] == [outcome.error for outcome in outcomes]
     machines = [newcomer(cluster, place=place) for place in ("-a", "-b")]
@@ -123,7 +123,7 @@ def test_a_name_returns_again_and_again() -> None:
     cluster = Cluster().bootstrap(3)
     member = cluster.members.pop("node2")
     ids = {member.node_id}
-    for kind in (Change.REMOVE, Change.REPLACE, Change.REPLACE):
+    for kind in (MemberChange.REMOVE, MemberChange.REPLACE, MemberChange.REPLACE):
         member.crash()
         assert change(cluster, kind, "node2").error is None
         member = newcomer(cluster)
@@ -151,5 +151,5 @@ def test_members_of_hraft_0_1_need_an_upgrade_first() -> None:
         cluster.members[name].start()
         cluster.elect()
     assert "node2" == cluster.the_leader().service.id_to_join("node2")
-    refusal = reason(change(cluster, Change.REPLACE, "node2"))
+    refusal = reason(change(cluster, MemberChange.REPLACE, "node2"))
     assert "upgrade or start node2; or remove 'node2'" in refusal

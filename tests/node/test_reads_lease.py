@@ -11,7 +11,7 @@ from twisted.internet.task import Clock
 
 from hraft.node.interface import ReadLevel, Timing
 from hraft.node.reads import LeaderLease, Staleness, lease_seconds
-from hraft.peers.interface import Change
+from hraft.peers.interface import MemberChange
 from hraft.raft.codec import new_entry
 from hraft.raft.node import RaftNode
 from hraft.raft.types import AppendEntries, Configuration, EntryId, EntryKind, Envelope, HardState, Role, Settings
@@ -91,7 +91,7 @@ def test_a_lease_read_waits_until_everything_committed_is_applied() -> None:
     running.applier._apply_batch = lambda: None  # type: ignore[method-assign]
     cluster.write("x", "2")
     cluster.run(0.1)
-    Outcome(leader.service.change_member(Change.TRANSFER, heir.node_id))
+    Outcome(leader.service.change_member(MemberChange.TRANSFER, heir.node_id))
     cluster.run_until(lambda: heir.role is Role.LEADER, "handed over")
     cluster.run_until(running.lease.is_valid, "it has a lease", within_seconds=1.0)
     read = Outcome(heir.service.confirm_read(ReadLevel.LEASE))

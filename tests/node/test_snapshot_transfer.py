@@ -15,7 +15,7 @@ from hraft.errors import LogCorrupted, ProposalDropped, StorageFailed, StorageFu
 from hraft.node import snapshot_transfer, state_machine
 from hraft.node.snapshot_transfer import SNAPSHOT_TRANSFER_TIMEOUT_SECONDS
 from hraft.node.state_machine import SNAPSHOT_RETRY_SECONDS
-from hraft.peers.interface import Change, ChunkEnvelope, SnapshotChunk, SnapshotChunkResponse
+from hraft.peers.interface import ChunkEnvelope, MemberChange, SnapshotChunk, SnapshotChunkResponse
 from hraft.raft.types import Envelope, InstallSnapshotResponse, Role
 from hraft.simulation.network import Faults
 from hraft.storage.snapshots import SnapshotFile
@@ -461,7 +461,7 @@ class LeadershipTests(Snapshots):
     @pytest.mark.scenario("T7")
     def test_transfer_to_it_is_refused(self) -> None:
         """With the reason, and the leader stays."""
-        asked = self.cluster.wait_for(self.leader.service.change_member(Change.TRANSFER, self.late.node_id))
+        asked = self.cluster.wait_for(self.leader.service.change_member(MemberChange.TRANSFER, self.late.node_id))
         self.assertIn("still loading a snapshot", str(asked.error))
         self.assert_served_by(self.leader)
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from hraft.errors import BadCommand, FormatUnknown, UpgradeNeeded
 from hraft.feature_level import FEATURE_LEVEL
 from hraft.kv.store import KeyValueStore
-from hraft.peers.interface import Change
+from hraft.peers.interface import MemberChange
 from hraft.raft.codec import decode_entry, new_entry
 from hraft.raft.types import Configuration, EntryKind
 
@@ -60,7 +60,7 @@ def test_the_level_is_raised_after_the_last_upgrade() -> None:
 def test_the_level_stays_when_members_change() -> None:
     """Each change writes the whole configuration anew."""
     cluster = Cluster().bootstrap(3)
-    cluster.wait_for(cluster.the_leader().service.change_member(Change.REMOVE, cluster.followers()[0].node_id))
+    cluster.wait_for(cluster.the_leader().service.change_member(MemberChange.REMOVE, cluster.followers()[0].node_id))
     added = cluster.member("node3")
     added.start()
     cluster.wait_for(cluster.the_leader().service.join("node3", added.address))

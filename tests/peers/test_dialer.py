@@ -73,7 +73,7 @@ class DiallingTests(PeersTestCase):
         self.assert_pauses([0.025, 0.05, 0.1, 0.2, 0.4, 0.5, 0.5], self.pauses(2.0))
 
     @pytest.mark.scenario("N8")
-    def test_a_dial_that_nobody_answers_is_given_up(self) -> None:
+    def test_an_unanswered_dial_times_out(self) -> None:
         """TCP itself would wait for minutes."""
         self.network.silent.add("n2:1")
         self.node.transport.set_peers({"n2": "n2:1"})
@@ -81,7 +81,7 @@ class DiallingTests(PeersTestCase):
         self.assertEqual(1, len([line for line in self.lines if "no response within 2.0 s" in line]), self.lines)
 
     @pytest.mark.scenario("N8")
-    def test_a_hello_that_nobody_answers_is_given_up(self) -> None:
+    def test_an_unanswered_hello_times_out(self) -> None:
         """A kernel accepts connections for a process that hangs."""
         self.network.node("n2")
         self.node.transport.set_peers({"n2": "n2:1"})
@@ -151,7 +151,7 @@ class DiallingTests(PeersTestCase):
         self.assertEqual([message(3)], moved.messages)
         self.assertEqual(1, len(self.network.connections))
 
-    def test_a_peer_let_go_is_not_dialled(self) -> None:
+    def test_a_former_peer_is_not_dialled(self) -> None:
         """In whatever state its link is: waiting, dialling, connected."""
         self.network.silent.add("n3:1")
         self.network.node("n4")
@@ -350,7 +350,7 @@ class DuplicateTests(PeersTestCase):
         one.transport.set_peers({})
 
     @pytest.mark.scenario("O10")
-    def test_an_overheard_hello_cuts_nobody_off(self) -> None:
+    def test_a_replayed_hello_disconnects_no_peer(self) -> None:
         """Whoever repeats what a peer has said must not end that peer's connection, let alone again and again."""
         one, two = self.network.pair()
         first = two.transport._accepted.connection_from("n1", Purpose.MESSAGES)

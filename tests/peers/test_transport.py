@@ -386,7 +386,7 @@ class StrangerTests(PeersTestCase):
             self.network.advance(0.5)
         self.assertEqual(1, self.network.dialled.count("slow:1"))
 
-    def test_whom_nobody_knows_nothing_is_sent(self) -> None:
+    def test_nothing_is_sent_to_an_unknown_peer(self) -> None:
         """And nothing raises."""
         node = self.network.node("n1")
         node.transport.send(Envelope("n1", "n5", TimeoutNow(1)))
@@ -412,7 +412,7 @@ class HostilePeerTests(PeersTestCase):
         self.stranger.write(data)
         self.network.flush()
 
-    def test_the_sender_is_who_said_hello(self) -> None:
+    def test_the_sender_is_the_node_of_the_hello(self) -> None:
         """It is no argument of the message, so it cannot be another."""
         self.write(encode_message(TimeoutNow(3)))
         self.assertEqual([Envelope("n9", "n1", TimeoutNow(3))], self.node.messages)

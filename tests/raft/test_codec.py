@@ -87,7 +87,7 @@ class SpellingTests(TestCase):
 
     @given(st.binary(max_size=60) | st.text(max_size=60).map(lambda text: text.encode("utf-8", "replace")))
     @settings(max_examples=200)
-    def test_whatever_reads_is_spelled_as_we_spell_it(self, data: bytes) -> None:
+    def test_only_the_canonical_form_is_decoded(self, data: bytes) -> None:
         """Bytes from outside are an entry or a BadMessage: never another exception, never a second spelling."""
         try:
             entry = codec.decode_entry(data)

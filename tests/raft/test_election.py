@@ -223,7 +223,7 @@ class ElectionRestrictionTests(TestCase):
         self.assertEqual([RequestVoteResponse(2, False)], of_kind(solo.save(), RequestVoteResponse))
 
     @pytest.mark.scenario("D19")
-    def test_d19_empty_log_votes_for_nobody(self) -> None:
+    def test_d19_node_with_an_empty_log_does_not_vote(self) -> None:
         """A node without any entry may have forgotten a vote, or entries that are committed with its help (Section 3.8)."""
         solo = Solo(())
         self.assertEqual([("n2", PreVoteResponse(0, False))], solo.hear("n2", PreVote(2, 9, 1)))
@@ -365,7 +365,7 @@ class ClusterTests(TestCase):
     """Whole clusters."""
 
     @pytest.mark.scenario("E14")
-    def test_e14_node_that_returns_deposes_nobody(self) -> None:
+    def test_e14_node_that_returns_does_not_depose_the_leader(self) -> None:
         """Cut off for long, a node still has its old term, and the leader stays when it is back (Section 9.6)."""
         cluster = Cluster(voters("n1", "n2", "n3"))
         leader = cluster.elect("n1")
@@ -462,7 +462,7 @@ class BehindTests(TestCase):
         self.assertEqual("n2", self.elect(cluster))
 
     @pytest.mark.scenario("T7")
-    def test_t7_somebody_wins_where_all_are_behind(self) -> None:
+    def test_t7_a_leader_is_elected_if_all_are_behind(self) -> None:
         """A follower can be fed and promoted by such a leader, and it may be long before any has caught up."""
         cluster = self.cluster("n1", "n2", "n3")
         for name in cluster.servers:
@@ -494,7 +494,7 @@ class BehindTests(TestCase):
         self.assertEqual(Role.LEADER, solo.node.role)
 
     @pytest.mark.scenario("T7")
-    def test_t7_does_not_take_over_when_told(self) -> None:
+    def test_t7_node_that_is_behind_ignores_timeout_now(self) -> None:
         """The leader may not know yet, and will ask again."""
         solo = Solo()
         solo.hear("n2", heartbeat(2))

@@ -424,7 +424,7 @@ class TransferTests(TestCase):
         )
 
     @pytest.mark.scenario("T1")
-    def test_t1_caught_up_target_is_told_at_once(self) -> None:
+    def test_t1_caught_up_target_gets_timeout_now_at_once(self) -> None:
         """Nothing to wait for; and told again now and then, since the message may be lost."""
         solo = Solo()
         solo.reign()
@@ -484,7 +484,7 @@ class TransferTests(TestCase):
             solo.act(lambda: solo.node.transfer("n2"))
 
     @pytest.mark.scenario("T1", "D19")
-    def test_d19_wiped_target_is_not_told(self) -> None:
+    def test_d19_wiped_target_gets_no_timeout_now(self) -> None:
         """It has acknowledged everything, and lost it with its disk: it would not stand, and the leader knows."""
         solo = Solo()
         solo.reign()

@@ -339,7 +339,7 @@ class RemovalTests(TestCase):
         self.assertEqual({"n2"}, set(cluster["n2"].configuration.voters))
 
     @pytest.mark.scenario("M11", "M12")
-    def test_m11_removed_server_disrupts_nobody(self) -> None:
+    def test_m11_removed_server_does_not_disrupt_the_cluster(self) -> None:
         """A removed server that never learned of it times out for ever: the leader and the term stay (Section 4.2.3)."""
         cluster = Cluster(THREE)
         leader = cluster.elect("n1")

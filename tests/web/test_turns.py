@@ -295,7 +295,7 @@ def events_of(client: Client) -> list[tuple[int, list[str]]]:
     return [(line["revision"], [event["key"] for event in line["events"]]) for line in lines if line["type"] == "change"]
 
 
-def test_watchers_are_told_of_large_changes_in_slices(served: Served) -> None:
+def test_watchers_receive_large_changes_in_slices(served: Served) -> None:
     """Those in step, those who begin meanwhile, and those who ask for the past: of everything, once, in order."""
 
     def watch(query: str) -> Client:

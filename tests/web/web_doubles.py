@@ -35,7 +35,7 @@ from hraft.node.interface import Observer, ReadLevel
 from hraft.node.member_status import MemberStatus, member_statuses
 from hraft.node.service import Counts
 from hraft.node.state_machine import Backup
-from hraft.peers.interface import Change, ChangeOutcome, JoinOutcome
+from hraft.peers.interface import ChangeOutcome, JoinOutcome, MemberChange
 from hraft.raft.types import Configuration, EntryId, FollowerStatus, NodeStatus, Role, Snapshot
 from hraft.storage.snapshots import encode
 from hraft.web.guard import Guard
@@ -143,7 +143,7 @@ class FakeNode:
         elif self.changes_members and how == "join":
             asked.answer.callback(JoinOutcome("learner" if arguments[3] else "voter"))
         elif self.changes_members and how == "change":
-            asked.answer.callback(ChangeOutcome(0 if arguments[0] is Change.TRANSFER else 10, arguments[1] or "node2"))
+            asked.answer.callback(ChangeOutcome(0 if arguments[0] is MemberChange.TRANSFER else 10, arguments[1] or "node2"))
         elif self.is_fresh and how == "confirm_read":
             asked.answer.callback(self.status().applied_index)
         return asked.answer
@@ -178,7 +178,7 @@ class FakeNode:
     def join(self, node_id: str, address: str, empty_log: bool | None = None, learner: bool | None = None) -> Deferred[Any]:
         return self.ask("join", node_id, address, empty_log, learner)
 
-    def change_member(self, change: Change, node_id: str) -> Deferred[Any]:
+    def change_member(self, change: MemberChange, node_id: str) -> Deferred[Any]:
         return self.ask("change", change, node_id)
 
     has_caught_up = True
