@@ -435,7 +435,7 @@ class SafetyChecks(Observer):
         # it, and one of those nodes still has the entry.
         holders = [each for each in self._nodes if self._disks.expected_before_wipe(each).holds(entry_id.index, entry_id.term)]
         if not is_majority(holders, voters) and self._checked[node.node_id].new_configuration_index > entry_id.index:
-            # Within this event, the commit came before the new configuration.
+            # The commit may have come first in this event. It is safe: each log with the new configuration has these entries.
             voters = node.state.configurations.previous.voters
         if not is_majority(holders, voters):
             raise Violation(

@@ -211,6 +211,7 @@ class Executor:
         if type(plan) is Write:
             if plan.location is not None or not plan.is_forwarded:
                 return self._write_here(plan)
+            # A follower forwards the PUT or other write to the leader: see `hraft.node.forwarding`.
             return node.submit(encode_command(plan.command, node.feature_level)).addCallback(self._written, plan)
         if type(plan) is Call:
             return self._ask(plan)

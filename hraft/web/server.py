@@ -353,6 +353,9 @@ class HttpConnection(protocol.Protocol):
                     response.addCallback(self._answered)
         except Problem as problem:
             self.refuse(problem)
+        except Exception:
+            self.abort()  # A defect. In a later turn, the reactor does not know which connection to close.
+            raise
         finally:
             self._is_serving = False
         if self._unsent:

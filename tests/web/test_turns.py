@@ -232,6 +232,19 @@ def test_a_request_in_a_batch_may_arrive_in_parts_and_times_out() -> None:
     assert (statuses(complete), statuses(incomplete)) == ([200, 200, 200], [200, 408])
 
 
+def test_a_defect_in_a_batch_closes_only_its_connection() -> None:
+    """Otherwise, its client would wait for ever."""
+    served = Served()
+    failing, other, *_ = batching_clients(served)
+    failing.send(get("/key/a"))
+    other.send(get("/key/a"))
+    with patch("hraft.web.server.encode_response", side_effect=ZeroDivisionError), pytest.raises(ZeroDivisionError):
+        served.clock.advance(0)
+    served.clock.advance(0)
+    assert failing.transport.is_aborted
+    assert (statuses(failing), statuses(other)) == ([200], [200, 200])
+
+
 def test_a_response_that_cannot_be_sent() -> None:
     """The next turn sends the other responses."""
     clock, sent = Clock(), list[int]()
