@@ -65,12 +65,13 @@ def connect_and_hang_up(served: Served, data: bytes) -> None:
 
 @pytest.mark.parametrize("point", POINTS)
 def test_released_without_a_garbage_collection(served: Served, point: str) -> None:
-    """1,500 connections that ended in the middle of a body used to occupy 1.4 GiB."""
+    """1,500 connections that ended in the middle of a body would occupy 1.4 GiB."""
     served.node.at_once = False
     connect_and_hang_up(served, POINTS[point])  # Objects that are created only once exist from now on.
     kept = kept_by_cycles(lambda: connect_and_hang_up(served, POINTS[point]))
     allowed: set[str] = set()
     if (twisted.version.major, twisted.version.minor) < (26, 10):
         # Twisted's own TLS connections refer to themselves there, and leave memory to the garbage collection.
-        allowed = {name for name in kept if name.startswith("hraft.net.tls_connection.")}
+        # They keep their factory and its share of a turn, which these tests create for each client.
+        allowed = {name for name in kept if name.startswith("hraft.net.tls_connection.")} | {"hraft.turn_share.TurnShare"}
     assert kept <= allowed
