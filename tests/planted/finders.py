@@ -32,7 +32,12 @@ TESTS = {
     "auth": ("auth",),
     "web": ("web/test_permissions.py", "web/test_guard.py", "web/test_guard_hosts.py", "web/test_dashboard.py"),
     "client": ("client/test_credentials.py", "cli/test_users.py"),
-    "server": ("simulation/test_lease_expiry.py", "server/test_bootstrap.py", "server/test_worker.py"),
+    "server": (
+        "simulation/test_lease_expiry.py",
+        "server/test_bootstrap.py",
+        "server/test_server_service.py",
+        "server/test_worker.py",
+    ),
     "cli": ("cli/test_recovery.py",),
 }
 #: Tests that name a rule come before those that find many errors without details.
