@@ -65,6 +65,23 @@ class JoinRouteTests(ApiTestCase):
         self.assertEqual(["http://host1:11001"], self.refused(answer, 421)[0].headers.getRawHeaders("X-Hraft-Leader"))
 
 
+class IdToJoinTests(ApiTestCase):
+    def test_the_id_is_chosen_after_the_members_are_confirmed(self) -> None:
+        """The new node stores it for good, and the id of a replaced member is never accepted again."""
+        answer = self.request("GET", "/v1/cluster/members/node2/id")
+        self.assertNoResult(answer)
+        self.node.id_to_join = lambda name: f"{name} (0badcafe)"  # type: ignore[method-assign]
+        self.node.asked[0].answer.callback(7)
+        self.assertEqual({"id": "node2 (0badcafe)"}, json.loads(self.answered(answer, 200)[1]))
+
+    def test_a_node_that_is_still_joining_chooses_no_id(self) -> None:
+        """Its configuration is empty. After a 503, the new node asks again."""
+        self.node.leads = False
+        answer = self.request("GET", "/v1/cluster/members/node2/id")
+        self.node.asked[0].answer.errback(NotLeader(None))
+        self.assertEqual("no_leader", self.refused(answer, 503)[1]["code"])
+
+
 class StatusRouteTests(ApiTestCase):
     def status(self) -> dict[str, Any]:
         response, body = self.answered(self.request("GET", "/status"), 200)
