@@ -54,6 +54,21 @@ class WriteTests(ThreeNodes):
         hint = LeaderHint(self.leader.node_id, self.leader.address, f"{self.leader.node_id}:11000")
         self.assertEqual([hint] * 3, [member.service.leader() for member in self.cluster.members.values()])
 
+    def test_a_wrong_command_ends_only_its_call(self) -> None:
+        """In the log, it would stop each node that applies it, also after a restart."""
+        last_index = self.leader.service.status().last.index
+        for send in (self.leader.service.propose, self.leader.service.submit, self.follower.service.submit):
+            for command in (b'{"op":"put","key":"a","value":"1"}', set_command("a", "1").decode(), None):
+                self.assertIsInstance(self.cluster.wait_for(send(command)).error, BadCommand, (send, command))
+        self.assertEqual(last_index, self.leader.service.status().last.index)
+        self.assertEqual([[]] * 3, [member.halted for member in self.cluster.members.values()])
+
+    def test_a_check_that_fails_ends_only_its_call(self) -> None:
+        """The `check` of an application meets any input first, and may raise KeyError for it."""
+        self.leader.service.state_machine.check = lambda command: {}["op"]
+        self.assertIsInstance(Outcome(self.leader.service.propose(b"{}")).error, BadCommand)
+        self.assertEqual([], self.leader.halted)
+
     def test_submit_on_a_follower(self) -> None:
         """The answer is the same as the leader's own, of the same type."""
         outcome = self.cluster.wait_for(self.follower.service.submit(set_command("a", "1")))

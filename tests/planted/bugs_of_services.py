@@ -339,7 +339,7 @@ PEERS = (
         "node/service",
         "            if runtime.node.role is not Role.LEADER:\n                raise NotLeader(runtime.node.known_leader_id)\n",
         "",
-        "return runtime.propose(request.command).addCallback",
+        "return self._propose(runtime, request.command).addCallback",
         "return runtime.forwarder.propose(request.command).addCallback",
         unseen="only slower",
     ),
