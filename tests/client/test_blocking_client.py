@@ -7,10 +7,11 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from http.client import HTTPResponse
 
 import pytest
 
-from hraft import BlockingClient, limits
+from hraft import BlockingClient, Refused, limits
 from hraft.client.sessions import Sessions
 from hraft.testing import NodeProcess
 
@@ -30,7 +31,7 @@ def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 TIME_LIMITS = """
 import signal, socket, threading
 from http.client import HTTPException
-from hraft import BlockingClient
+from hraft import BlockingClient, Refused
 
 class TimeLimitExceeded(Exception): pass
 class JobTimeout(TimeoutError): pass
@@ -105,3 +106,26 @@ def test_systems_without_poll(endpoint: str, monkeypatch: pytest.MonkeyPatch) ->
 
     with ThreadPoolExecutor(1) as thread:
         thread.submit(script).result()
+
+
+@pytest.mark.parametrize("closes_early", [False, True])
+def test_a_response_that_closes_the_connection(endpoint: str, monkeypatch: pytest.MonkeyPatch, closes_early: bool) -> None:
+    """Newer Pythons close such a response with its last byte (cpython#113199). `closes_early` makes older ones do the same."""
+    read1 = HTTPResponse.read1
+
+    def read_and_close(response: HTTPResponse, size_bytes: int) -> bytes:
+        data = read1(response, size_bytes)
+        if response.length == 0:
+            response.close()
+        return data
+
+    if closes_early:
+        monkeypatch.setattr(HTTPResponse, "read1", read_and_close)
+
+    def write_too_much() -> None:
+        with BlockingClient(endpoint) as client:
+            client.put("a", "x" * 3_000_000)
+
+    with ThreadPoolExecutor(1) as thread, pytest.raises(Refused) as refused:  # This thread has a reactor.
+        thread.submit(write_too_much).result()
+    assert 413 == refused.value.status
