@@ -228,6 +228,77 @@ class ConnectionTests(Http2TestCase):
         self.assertEqual((False, 1), (self.client.is_closed, len(refused)))
 
 
+class WindowTests(Http2TestCase):
+    """A connection can be used for ever: each way in which a stream ends or a window changes is handled (RFC 9113, 6.9)."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.talk()
+
+    def busy_stream(self) -> Http2Stream:
+        """Open a stream whose receiver does not read."""
+        self.ask(path=b"/wait", is_last=False)
+        self.talk()
+        self.receivers[-1].stream.set_reading(False)
+        return self.receivers[-1].stream
+
+    def fill(self, number: int, size_bytes: int) -> None:
+        """Send data. Fails if the windows are too small."""
+        for start in range(0, size_bytes, 16_000):
+            self.h2.send_data(number, b"x" * min(16_000, size_bytes - start))
+            self.talk()
+
+    def test_a_stream_gives_its_window_back_however_it_ends(self) -> None:
+        """Also if its receiver was busy, so that its data was not acknowledged yet."""
+        endings = {
+            "answered": lambda stream: (self.h2.end_stream(stream.number), self.talk(), stream.send(b"", HEAD, TRAILERS)),
+            "answered early": lambda stream: stream.send(b"", HEAD, TRAILERS),
+            "answered without trailers": lambda stream: stream.send(b"", HEAD, ()),
+            "cancelled": lambda stream: self.h2.reset_stream(stream.number, ErrorCodes.CANCEL),
+            "reset": lambda stream: stream._connection.reset(stream),
+            "reset by h2": lambda stream: self.client.send(b"\0\0\x04\x08\0" + struct.pack(">II", stream.number, 2**31 - 1)),
+            "not read": lambda stream: (stream.send(b"x" * 70_000, HEAD), self.clock.pump([http2.CHECK_SECONDS] * 8)),
+        }
+        for name, end in endings.items():
+            with self.subTest(name):
+                self.client.hang_up()
+                self.begin(self.served)
+                for _ in range(3 * http2.CONNECTION_WINDOW_BYTES // 200_000):
+                    stream = self.busy_stream()
+                    self.fill(stream.number, 200_000)
+                    end(stream)
+                    self.talk()
+                    self.assertTrue(stream.is_over)
+
+    def test_data_after_the_end_and_padding_are_given_back(self) -> None:
+        """The client has counted both."""
+        for _ in range(3 * http2.CONNECTION_WINDOW_BYTES // 16_000):
+            stream = self.busy_stream()
+            self.h2.send_data(stream.number, b"x" * 16_000, pad_length=255)
+            stream.send(b"", HEAD, TRAILERS)
+            self.talk()
+        number = self.ask(path=b"/wait", is_last=False)
+        for _ in range(3 * http2.STREAM_WINDOW_BYTES // 256):
+            self.h2.send_data(number, b"x", pad_length=255)
+            self.talk()
+        self.assertEqual(b"a", self.body(self.ask(b"a"), self.talk()))
+
+    def test_busy_streams_hold_only_their_own_part_of_the_window(self) -> None:
+        """The rest remains for other requests, also if a busy stream has used the last byte."""
+        self.fill(self.ask(path=b"/wait", is_last=False), 400_000)
+        while self.h2.outbound_flow_control_window and len(self.receivers) < 4:
+            self.fill(self.busy_stream().number, min(self.h2.outbound_flow_control_window, 250_000))
+        self.assertEqual(400_000, self.h2.outbound_flow_control_window)
+
+    def test_a_larger_window_in_the_settings_continues_a_response(self) -> None:
+        """Clients of gRPC enlarge their windows like this when they have measured the line."""
+        self.h2.increment_flow_control_window(100_000)
+        number = self.ask(b"x" * 100_000)
+        self.assertEqual(65_535, len(self.body(number, self.talk())))
+        self.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 100_000})
+        self.assertEqual(100_000 - 65_535, len(self.body(number, self.talk())))
+
+
 class LimitTests(Http2TestCase):
     """Strangers can reach the port. What they send costs little, or ends their connection."""
 
