@@ -91,9 +91,10 @@ from hraft.kv.results import (
     Written,
 )
 from hraft.kv.store import KeyValueStore
+from hraft.member_names import name_of
 from hraft.net.addresses import url_of
 from hraft.node import NodeService
-from hraft.node.health import DISK_FULL, STATE_DIFFERS
+from hraft.node.health import BACKUP_FAILED, DATA_LOST, DISK_FULL, STATE_DIFFERS, USERS_MISSING, USERS_OUTDATED, Alarm, AlarmKind
 from hraft.peers.interface import MemberChange
 from hraft.web.bodies import STEP_RECORDS_COUNT
 from hraft.web.leases import LeaseClock
@@ -110,8 +111,15 @@ _SHORTEST_LEASE_SECONDS = 2
 #: Keys that are sorted in one step.
 _SORTED_KEYS_COUNT = 1_000
 
-#: Alarms by their kind in hraft.
-_ALARMS: Final = {DISK_FULL: AlarmType.NOSPACE, STATE_DIFFERS: AlarmType.CORRUPT}
+#: Alarms by their kind in hraft. Those with None are not listed, because clients of etcd avoid a node that lists any alarm.
+ALARM_TYPES: Final[dict[AlarmKind, AlarmType | None]] = {
+    DISK_FULL: AlarmType.NOSPACE,
+    STATE_DIFFERS: AlarmType.CORRUPT,
+    USERS_OUTDATED: None,
+    USERS_MISSING: None,
+    DATA_LOST: None,
+    BACKUP_FAILED: None,
+}
 
 
 # --- errors -----------------------------------------------------------------------------------------
@@ -450,18 +458,12 @@ class EtcdService:
         status, size_bytes = self._node.status(), self.store.history_bytes + 1
         leader = 0 if self._node.leader_id is None else number_of(self._node.leader_id)
         indexes = status.commit_index, status.term, status.applied_index
-        problems = [f"memberID:{alarm.member_id} alarm:{alarm.alarm.name} " for alarm in self._alarms()]
+        problems = [f"memberID:{alarm.member_id} alarm:{alarm.alarm.name} " for alarm in _listed(self._node.alarms.active)]
         return StatusResponse(self.header(), ETCD_VERSION, size_bytes, leader, *indexes, problems, size_bytes)
 
     def alarms(self, message: AlarmRequest, request: Request) -> Plan[AlarmResponse]:
         """Return the alarms that this node knows."""
-        return AlarmResponse(self.header(), self._alarms() if message.action is AlarmAction.GET else [])
-
-    def _alarms(self) -> list[AlarmMember]:
-        found = (
-            AlarmMember(number_of(member), _ALARMS[each.kind]) for each in self._node.alarms.active for member in each.members
-        )
-        return list(dict.fromkeys(found))
+        return AlarmResponse(self.header(), _listed(self._node.alarms.active) if message.action is AlarmAction.GET else [])
 
     def defragment(self, message: None, request: Request) -> Plan[Empty]:
         """Do nothing: the log is compacted by itself."""
@@ -493,12 +495,18 @@ class EtcdService:
         if leader_id is None or self._node.removal is not None:
             return "RAFT NO LEADER"
         own, leader = number_of(self._node.node_id), number_of(leader_id)
-        for each in self._alarms():
+        for each in _listed(self._node.alarms.active):
             # Only the disk of the leader matters to the writes of clients of other nodes.
             is_affected = each.member_id == own or (each.member_id == leader and each.alarm is AlarmType.NOSPACE)
             if is_affected and each.alarm.name not in excluded:
                 return f"ALARM {each.alarm.name}"
         return ""
+
+
+def _listed(alarms: Iterable[Alarm]) -> list[AlarmMember]:
+    """Return the alarms that etcd has, too, once for each member."""
+    typed = ((member, ALARM_TYPES[alarm.kind]) for alarm in alarms for member in alarm.members)
+    return list(dict.fromkeys(AlarmMember(number_of(name_of(member)), kind) for member, kind in typed if kind is not None))
 
 
 class EtcdCall(Struct, frozen=True):

@@ -5,8 +5,8 @@ A node that is not ready may become ready by itself. A node that is not alive mu
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container
-from typing import Final
+from collections.abc import Callable, Container, Iterable
+from typing import Final, Literal, TypeAlias
 
 import msgspec
 from twisted.internet.interfaces import IReactorTime
@@ -14,7 +14,6 @@ from twisted.internet.task import LoopingCall
 from twisted.python.failure import Failure
 
 from hraft import limits
-from hraft.errors import DiskFull
 from hraft.node.environment import Environment
 from hraft.node.events import EventLog
 from hraft.raft.types import NodeStatus, Role
@@ -25,7 +24,8 @@ DISK_LOOK_SECONDS = 1.0
 #: A node whose state may be older than this is not ready.
 READY_AGE_SECONDS = 10.0
 
-
+#: tests/test_alarms.py tries every request under each kind, and checks that each table of kinds is complete.
+AlarmKind: TypeAlias = Literal["disk_full", "state_differs", "users_outdated", "users_missing", "data_lost", "backup_failed"]
 DISK_FULL: Final = "disk_full"
 STATE_DIFFERS: Final = "state_differs"
 USERS_OUTDATED: Final = "users_outdated"
@@ -33,7 +33,7 @@ USERS_MISSING: Final = "users_missing"
 DATA_LOST: Final = "data_lost"
 BACKUP_FAILED: Final = "backup_failed"
 #: What the operator should do about each kind. Each has an anchor of its name in docs/errors.md.
-ADVICE: Final = {
+ADVICE: Final[dict[AlarmKind, str]] = {
     DISK_FULL: "free disk space on this node; writes are accepted again automatically",
     STATE_DIFFERS: "stop these members, run `hraft members replace` for each, and start them with empty data directories",
     USERS_OUTDATED: "correct the user file; until then, removed users keep their access, and the node does not start again",
@@ -46,7 +46,7 @@ ADVICE: Final = {
 class Alarm(msgspec.Struct, frozen=True):
     """A condition that an operator must look at, for as long as it lasts. `since_seconds` is by the clock of this node."""
 
-    kind: str
+    kind: AlarmKind
     members: tuple[str, ...]
     detail: str
     since_seconds: float = 0.0
@@ -63,7 +63,7 @@ class Alarms:
         self._events = events
         self._active: dict[str, Alarm] = {}
         #: The alarms that other members have reported, and when they last did.
-        self._reported: dict[str, tuple[Alarm, float]] = {}
+        self._reported: dict[str, tuple[tuple[Alarm, ...], float]] = {}
 
     @property
     def own(self) -> tuple[Alarm, ...]:
@@ -73,7 +73,7 @@ class Alarms:
     @property
     def of_others(self) -> tuple[Alarm, ...]:
         """The alarms that other members have reported."""
-        return tuple(alarm for alarm, _ in self._reported.values())
+        return tuple(alarm for alarms, _ in self._reported.values() for alarm in alarms)
 
     @property
     def active(self) -> tuple[Alarm, ...]:
@@ -84,14 +84,18 @@ class Alarms:
         """Return an alarm of this node, or None."""
         return self._active.get(kind)
 
-    def report(self, member: str, alarm: Alarm | None) -> None:
-        """Record the alarm of another member, or None if it has none. That member has logged it."""
-        if alarm is None:
+    def reported_by(self, member: str) -> tuple[Alarm, ...]:
+        """Return the alarms that another member has reported."""
+        return self._reported[member][0] if member in self._reported else ()
+
+    def report(self, member: str, alarms: Iterable[Alarm]) -> None:
+        """Record all alarms of another member. That member has logged them."""
+        now, since = self._clock.seconds(), {known.kind: known.since_seconds for known in self.reported_by(member)}
+        dated = tuple(msgspec.structs.replace(alarm, since_seconds=since.get(alarm.kind, now)) for alarm in alarms)
+        if dated:
+            self._reported[member] = dated, now
+        else:
             self._reported.pop(member, None)
-            return
-        now, known = self._clock.seconds(), self._reported.get(member)
-        since_seconds = now if known is None else known[0].since_seconds
-        self._reported[member] = msgspec.structs.replace(alarm, since_seconds=since_seconds), now
 
     def forget(self, members: Container[str], after_seconds: float) -> None:
         """Forget reports that are older, or that are not from these members."""
@@ -220,10 +224,9 @@ _RESUME_SHARE = 1.25
 
 
 class DiskSpace:
-    """Checks the free space on the disk periodically. Below a reserve, a node rejects writes, before a save finds no room at all.
+    """Checks the free space on the disk periodically. Below a reserve, it raises an alarm, before a save finds no room at all.
 
-    Commands that free space are accepted. The reserve is for entries that are committed by the others. While `is_short`, call
-    `check` before each write.
+    The reserve is for commands that free space, and for entries that are committed by the others. See `hraft.node.capacity`.
     """
 
     def __init__(self, environment: Environment, alarms: Alarms, checked: Callable[[], None] = lambda: None) -> None:
@@ -232,7 +235,6 @@ class DiskSpace:
         precautions = environment.precautions
         self._node_id = environment.node_id
         self._disk_use = precautions.disk_use
-        self._frees_room = precautions.frees_room
         self.reserve_bytes = precautions.disk_reserve_bytes
         self._run_in_writer = environment.run_in_writer
         self._alarms = alarms
@@ -242,7 +244,6 @@ class DiskSpace:
         self._full_reason: str | None = None
         #: The result of the last check; None before the first one, or if it is unknown.
         self.use: DiskUse | None = None
-        self.is_short = False
         #: Whether this node could accept all writes as a leader.
         self.has_room = True
 
@@ -253,11 +254,6 @@ class DiskSpace:
     def stop(self) -> None:
         if self._looking.running:
             self._looking.stop()
-
-    def check(self, command: bytes) -> None:
-        """Raise DiskFull for a command that would not free any room."""
-        if self.is_short and not self._frees_room(command):
-            raise DiskFull(f"{self._reason()}; writes are rejected until there is more, but deletes are accepted")
 
     def set_full(self, reason: str | None) -> None:
         """Record why the disk is full, or with None, that it has room again."""
@@ -285,7 +281,6 @@ class DiskSpace:
         )
 
     def _update(self) -> None:
-        self.is_short = self._is_below
         self.has_room = not self._is_below and self._full_reason is None
         if self._is_below or self._full_reason is not None:
             self._alarms.activate(Alarm(DISK_FULL, (self._node_id,), self._reason()))

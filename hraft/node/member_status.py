@@ -1,30 +1,36 @@
 """Exchanges the status of all members between the leader and its followers, for the dashboard and for alarms.
 
-A follower sends a request while a client watches it, and while its disk is full, so that the leader can list that alarm. Received
-data expires after some seconds.
+A follower sends a request while a client watches it, and while it has an alarm, so that the leader can list it and count the full
+disks. Received data expires after some seconds.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from typing import Final
 
 import msgspec
 
 from hraft.member_names import name_of
 from hraft.node.environment import Environment
-from hraft.node.health import DATA_LOST, DISK_FULL, Alarm, Alarms
+from hraft.node.health import ADVICE, DATA_LOST, DISK_FULL, STATE_DIFFERS, USERS_MISSING, Alarm, Alarms
 from hraft.peers.interface import ClusterView, ShareView
 from hraft.raft.node import RaftNode
 from hraft.raft.types import Configuration, NodeStatus, Role
 
 #: How long the member status that was received from the leader is used.
 VIEW_FRESH_SECONDS = 3.0
-#: How often a node reports a full disk to the leader. The leader lists the report for three times as long.
-VIEW_REPEAT_SECONDS = 10.0
+#: How often a node exchanges alarms with the leader.
+VIEW_REPEAT_SECONDS = 1.0
+#: How long the alarm of another member is listed without a new report. hraft 0.2 reports every ten seconds.
+REPORT_SECONDS = 30.0
 #: A member that seems to have lost entries for this time has. Before, a delayed response may be the reason.
 DATA_LOST_SECONDS = 5.0
 #: Length of the reason that is part of this report.
 VIEW_REASON_CHARACTERS = 300
+#: The other kinds concern the whole cluster, and each member raises them itself.
+_REPORTED_KINDS: Final = tuple(kind for kind in ADVICE if kind not in (STATE_DIFFERS, USERS_MISSING))
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
@@ -38,14 +44,29 @@ class MemberStatus(msgspec.Struct, frozen=True):
     silent_seconds: float
 
 
+class _Report(msgspec.Struct, frozen=True):
+    """An alarm as other members receive it."""
+
+    members: tuple[str, ...]
+    detail: str
+
+
 class _Document(msgspec.Struct, frozen=True):
-    """The response of the leader. `full_disks` contains the reason for each member whose disk is full."""
+    """The response of the leader. `alarms` are by member and kind. Earlier releases only have the reasons in `full_disks`."""
 
     members: dict[str, MemberStatus]
     full_disks: dict[str, str]
+    alarms: dict[str, dict[str, _Report]] = {}
 
 
 _documents = msgspec.json.Decoder(_Document)
+_report_decoder = msgspec.json.Decoder(dict[str, _Report])
+
+
+def _reports(alarms: Iterable[Alarm]) -> dict[str, _Report]:
+    """Return the alarms that other members receive, by kind."""
+    reported = (alarm for alarm in alarms if alarm.kind in _REPORTED_KINDS)
+    return {alarm.kind: _Report(alarm.members, alarm.detail[:VIEW_REASON_CHARACTERS]) for alarm in reported}
 
 
 class StatusExchange:
@@ -58,8 +79,9 @@ class StatusExchange:
         self._node = node
         self._alarms = alarms
         self._is_requesting = False
-        #: Whether the last request reported a full disk, and when to repeat it.
+        #: Whether the leader may list an alarm of this node. The term and the kinds of the last report, and when to repeat it.
         self._has_reported = False
+        self._last_sent: tuple[int, tuple[str, ...]] = (0, ())
         self._due_seconds = 0.0
         #: The last response, the term of its leader, and when it arrived.
         self._members: Mapping[str, MemberStatus] = {}
@@ -76,41 +98,47 @@ class StatusExchange:
         return {} if is_old or self._members_term != self._node.current_term else self._members
 
     def request(self) -> None:
-        """(follower) Report this node's disk to the leader, and request the status of all members. One request at a time."""
+        """(follower) Report this node's alarms to the leader, and request the status of all members. One request at a time."""
         leader_id = self._node.known_leader_id
         if self._is_requesting or leader_id is None or self._node.role is Role.LEADER:
             return
-        own = self._alarms.get(DISK_FULL)
-        self._is_requesting, self._has_reported = True, own is not None
-        question = ShareView("" if own is None else own.detail[:VIEW_REASON_CHARACTERS])
+        own, term = _reports(self._alarms.own), self._node.current_term
+        self._is_requesting, self._last_sent = True, (term, tuple(own))
+        self._due_seconds = self._clock.seconds() + VIEW_REPEAT_SECONDS
+        question = ShareView(own[DISK_FULL].detail if DISK_FULL in own else "", msgspec.json.encode(own))
         asking = self._transport.call(leader_id, question)
-        asking.addCallback(self._received, self._node.current_term).addErrback(lambda _: None).addBoth(self._over)
+        asking.addCallback(self._received, term, bool(own)).addErrback(lambda _: None).addBoth(self._over)
 
     def answer(self, sender: str, question: ShareView) -> ClusterView:
-        """(leader) Record the disk of a follower, and return the status of all members."""
-        if self._node.configuration.is_member(sender):
-            self._record_disk(sender, question.full_disk)
-        full = {alarm.members[0]: alarm.detail for alarm in self._alarms.of_others if alarm.kind == DISK_FULL}
-        own = self._alarms.get(DISK_FULL)
-        if own is not None:
-            full[own.members[0]] = own.detail
+        """(leader) Record the alarms of a follower, and return the status of all members."""
+        configuration = self._node.configuration
+        if configuration.is_member(sender):
+            reports: dict[str, _Report] = {}
+            with suppress(msgspec.DecodeError):
+                reports = _report_decoder.decode(question.alarms or b"{}")
+            self._record(sender, reports, question.full_disk)
+        alarms = {member: _reports(self._alarms.reported_by(member)) for member in configuration.members}
+        alarms[self._node.state.node_id] = _reports(self._alarms.own)
+        full = {member: each[DISK_FULL].detail for member, each in alarms.items() if DISK_FULL in each}
         members = dict(self.members())
-        if not self._node.configuration.feature_level:  # hraft 0.1 knows no None here.
+        if not configuration.feature_level:  # hraft 0.1 knows no None here.
             members = {member: status for member, status in members.items() if status.match_index is not None}
-        return ClusterView(msgspec.json.encode(_Document(members, full)))
+        return ClusterView(msgspec.json.encode(_Document(members, full, alarms)))
 
     def tick(self) -> None:
-        """Repeat the report of a full disk, and send one when it has room again; forget old reports of others.
+        """Exchange alarms while there are any: regularly, and at once after a change or an election. Forget old reports.
 
         On the leader, raise an alarm if members have lost data.
         """
-        now = self._clock.seconds()
+        now, alarms = self._clock.seconds(), self._alarms
         self._report_lost_data(now)
-        if (self._has_reported or self._alarms.get(DISK_FULL) is not None) and now >= self._due_seconds:
-            self._due_seconds = now + VIEW_REPEAT_SECONDS
-            self.request()
-        if self._alarms.of_others:
-            self._alarms.forget(self._node.configuration.members, VIEW_REPEAT_SECONDS * 3)
+        if self._node.role is not Role.LEADER and (self._has_reported or alarms.active):
+            own = _reports(alarms.own)
+            is_news = (self._node.current_term, tuple(own)) != self._last_sent
+            if (self._has_reported or own or alarms.of_others) and (is_news or now >= self._due_seconds):
+                self._has_reported = self._has_reported or bool(own)
+                self.request()
+        alarms.forget(self._node.configuration.members, REPORT_SECONDS)
 
     def _report_lost_data(self, now: float) -> None:
         wiped_peers = self._node.wiped_peers
@@ -124,18 +152,22 @@ class StatusExchange:
         else:
             self._alarms.clear(DATA_LOST)
 
-    def _record_disk(self, member: str, full_disk: str) -> None:
-        reason = full_disk[:VIEW_REASON_CHARACTERS]
-        self._alarms.report(member, Alarm(DISK_FULL, (member,), reason) if reason else None)
+    def _record(self, member: str, reports: Mapping[str, _Report], full_disk: str) -> None:
+        """Record the alarms of a member. Earlier releases only report `full_disk`. Kinds of later releases are ignored."""
+        if full_disk:
+            reports = {DISK_FULL: _Report((member,), full_disk), **reports}
+        known = [(kind, reports[kind]) for kind in _REPORTED_KINDS if kind in reports]
+        self._alarms.report(member, [Alarm(kind, each.members, each.detail[:VIEW_REASON_CHARACTERS]) for kind, each in known])
 
-    def _received(self, answer: ClusterView, term: int) -> None:
+    def _received(self, answer: ClusterView, term: int, has_reported: bool) -> None:
         """Store a response. One that cannot be decoded is from a later release, and ignored by the caller."""
+        self._has_reported = has_reported
         document = _documents.decode(answer.document)
         self._members, self._members_term, self._received_seconds = document.members, term, self._clock.seconds()
         me = self._node.state.node_id
         for member in self._node.configuration.members:
             if member != me:
-                self._record_disk(member, document.full_disks.get(member, ""))
+                self._record(member, document.alarms.get(member, {}), document.full_disks.get(member, ""))
 
     def _over(self, _: object) -> None:
         self._is_requesting = False

@@ -441,7 +441,7 @@ class HealthTests(EtcdTestCase):
 
     def test_alarms_of_other_members(self) -> None:
         """Only the disk of the leader matters to writes."""
-        self.node.alarms.report("node1", Alarm(DISK_FULL, ("node1",), "5 MiB are free"))
+        self.node.alarms.report("node1", [Alarm(DISK_FULL, ("node1",), "5 MiB are free")])
         self.assertEqual((200, ""), self.health())
         self.node.leads, self.node.known_leader = False, FakeLeaderHint("node1")
         self.assertEqual((503, "ALARM NOSPACE"), self.health())

@@ -130,7 +130,10 @@ class CallTests(GrpcTestCase):
         self.assertIn("hraft backup", self.failed("Maintenance/Snapshot", m.Empty())[1])
         self.assertEqual((11, "etcdserver: mvcc: required revision has been compacted"), self.failed("KV/Compact", m.Empty()))
         self.assertEqual((5, "etcdserver: member not found"), self.failed("Cluster/MemberRemove", m.MemberRequest(9)))
-        self.assertEqual((16, "etcdserver: invalid auth token"), self.failed("KV/Range", m.RangeRequest(b"a"), token="x"))
+
+    def test_a_token_is_ignored_without_users(self) -> None:
+        """While users are enabled node by node, a client sends the token of one node to all."""
+        self.assertEqual([], self.call("KV/Range", m.RangeRequest(b"a"), m.RangeResponse, token="x").kvs)
 
     def test_an_error_with_other_characters(self) -> None:
         """They are percent-encoded, and so is the percent sign itself."""

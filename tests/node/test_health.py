@@ -232,7 +232,7 @@ class MemberStatusTests(TestCase):
 
     @pytest.mark.scenario("O16")
     def test_the_leader_lists_full_disks(self) -> None:
-        """One node lists the alarms of all; the leader itself is ready, and takes writes."""
+        """One node lists the alarms of all; the leader itself is ready."""
         first, second = (member.node_id for member in self.cluster.followers())
         self.free_bytes[first] = MIB
         self.cluster.run(3.0)
@@ -244,7 +244,6 @@ class MemberStatusTests(TestCase):
             self.assertIn(f"{alarm.members[0]} has 1 MiB of free disk space", alarm.detail)
         self.assertEqual((), self.leader.alarms.own)
         self.assertTrue(all(check.is_ok for check in self.leader.readiness()))
-        self.assertIsNone(self.cluster.wait_for(self.leader.propose(set_command("a", "1"))).error)
 
     @pytest.mark.scenario("O16")
     def test_a_listed_alarm_ends_when_space_is_free(self) -> None:

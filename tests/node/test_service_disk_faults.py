@@ -64,14 +64,14 @@ class ShortDiskTests(SynchronousTestCase):
     def test_a_leader_that_is_short_of_disk_space_lets_another_voter_lead(self) -> None:
         """Clients notice nothing, at any node."""
         self.join_others()
-        self.free_bytes["node0"] = self.free_bytes["node1"] = 50
+        self.free_bytes["node0"] = 50
         outcomes = []
         for number in range(40):
             self.cluster.run(0.05)
             outcomes += [Outcome(each.service.submit(set_command(f"k{number}", "1"))) for each in self.cluster.members.values()]
         self.cluster.run_until(lambda: all(outcome.is_over for outcome in outcomes), "answers")
         self.assertEqual({None}, {outcome.error for outcome in outcomes})
-        self.assertEqual("node2", self.cluster.the_leader().node_id)
+        self.assertNotEqual("node0", self.cluster.the_leader().node_id)
 
     def test_without_a_better_voter_the_leader_stays_and_names_the_reason(self) -> None:
         """Reads and deletes still work, and an election would not help."""
