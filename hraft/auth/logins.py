@@ -18,7 +18,8 @@ from ipaddress import IPv6Address, ip_address
 from threading import Lock
 from typing import Any, Final, TypeAlias, TypeVar
 
-from twisted.internet.defer import Deferred, succeed
+import msgspec
+from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -215,11 +216,20 @@ def _tell(outcome: tuple[_Waiting, Any]) -> None:
 
 
 _WRONG: Final = "wrong user, password or token"
+_UNKNOWN: Final = (
+    "the user, password or token is wrong or new: this node cannot check that without a leader; try again, or use another node"
+)
 _MISSING: Final = "authentication required: send an Authorization header, Basic with a user and a password or Bearer with a token"
 
 _log = Logger()
 _Key = TypeVar("_Key")
 _Value = TypeVar("_Value")
+
+
+class Unconfirmed(msgspec.Struct, frozen=True):
+    """A user of the cluster at a node that could not ask the leader. The user may have been removed or changed long ago."""
+
+    user: User
 
 
 class Logins:
@@ -244,7 +254,7 @@ class Logins:
         self._under_way: dict[bytes, list[Deferred[User]]] = {}
         self._waiting: Counter[str] = Counter()
         self._observers: list[Callable[[Mapping[str, User]], object]] = []
-        self._catch_up: Callable[[float], Deferred[None] | None] = lambda age_seconds: None
+        self._catch_up: Callable[[float], Deferred[bool] | None] = lambda age_seconds: None
         self._cluster_users: Mapping[str, User] = {}
         self.replace(users)
 
@@ -255,11 +265,11 @@ class Logins:
         self.users_hash = hash_of(users)
         self._replaced()
 
-    def follow(self, catch_up: Callable[[float], Deferred[None] | None]) -> None:
+    def follow(self, catch_up: Callable[[float], Deferred[bool] | None]) -> None:
         """Use the users of the cluster, which `replace_cluster_users` sets.
 
         `catch_up(age_seconds)` returns None if they were up to date at most so long ago. Otherwise, it returns a Deferred, which
-        never fails, and fires when they are up to date, or when the cluster has no leader to ask.
+        never fails: it fires with True when they include all changes before this call, and with False if no leader confirms that.
         """
         self._catch_up = catch_up
 
@@ -286,7 +296,14 @@ class Logins:
         return self._users.get(name)
 
     def user_of(self, header: bytes | None, address: str) -> User | Deferred[User]:
-        """Return the user of an Authorization header that came from this address; a Deferred if it is not cached.
+        """Like `check`, but also return an unconfirmed user. Only for responses that need nothing from other nodes."""
+        found = self.check(header, address)
+        if isinstance(found, User):
+            return found
+        return found.addCallback(lambda login: login.user if isinstance(login, Unconfirmed) else login)
+
+    def check(self, header: bytes | None, address: str) -> User | Deferred[User | Unconfirmed]:
+        """Return the user of an Authorization header that came from this address; a Deferred if that takes time.
 
         Raises, or fails with, LoginNeeded, TooManyLogins and LoginsBusy.
         """
@@ -298,10 +315,25 @@ class Logins:
         user = self._right.get(digest)
         if user is not None and not user.index:  # It is in the file.
             return user
-        catching_up = self._catch_up(USERS_AGE_SECONDS)
-        if catching_up is not None:
-            return catching_up.addCallback(lambda _: self._user_of(digest, header, address))
-        return self._user_of(digest, header, address)
+        if user is None:
+            _parse(header)  # A malformed header is wrong on every node.
+        # Unknown credentials may have been set a moment ago, through another node. Wait also for those in the file, so that the
+        # response does not reveal its users.
+        catching_up = self._catch_up(0.0 if user is None else USERS_AGE_SECONDS)
+        if catching_up is None:
+            return self._user_of(digest, header, address)  # type: ignore[return-value]  # Deferred is invariant.
+        return Deferred.fromCoroutine(self._check_after(catching_up, digest, header, address))
+
+    async def _check_after(self, catching_up: Deferred[bool], digest: bytes, header: bytes, address: str) -> User | Unconfirmed:
+        is_confirmed = await catching_up
+        try:
+            found = self._user_of(digest, header, address)
+            user = found if isinstance(found, User) else await found
+        except LoginNeeded:
+            if is_confirmed:
+                raise
+            raise LoginsBusy(_UNKNOWN) from None  # Clients would not repeat the request after a 401.
+        return user if is_confirmed or not user.index else Unconfirmed(user)
 
     def _user_of(self, digest: bytes, header: bytes, address: str) -> User | Deferred[User]:
         user = self._right.get(digest)
@@ -348,16 +380,8 @@ class Logins:
     async def _log_in(
         self, digest: bytes, name: str | None, secret: bytes, address: str, failed: FailedLogins, failures_count: int
     ) -> User:
-        users = self._users
         try:
             user = await self._find(name, secret, failures_count)
-            if user is None:
-                # The user may have been added a moment ago, through another node. Wait also for users in the file, so that the
-                # response time does not reveal them.
-                await (self._catch_up(0.0) or succeed(None))
-                if users is not self._users:
-                    users = self._users
-                    user = await self._find(name, secret, failures_count)
         except LoginsBusy:
             failed.was_right(address, name)  # The password was not checked, so the attempt does not count.
             raise
@@ -368,32 +392,34 @@ class Logins:
             if failed.is_to_be_logged(address):
                 # Do not log an unknown user name: it may be a password in the wrong field.
                 _log.warn("failed login from {address}", address=address, user=name if name in self._users else None)
-            if name is not None and users is self._users:
+            if name is not None:
                 _remember(self._wrong, (_network(address), digest), None)
             raise LoginNeeded(_WRONG)
         failed.was_right(address, name)
         return user
 
     async def _find(self, name: str | None, secret: bytes, failures_count: int) -> User | None:
-        """Return the user with this password, or without a name, with this token.
+        """Return the present user with this password, or without a name, with this token.
 
         Takes the same time for an unknown user as for a wrong password.
         """
         if name is None:
             # The response time may reveal parts of the hash of a token, but nothing about the token.
             return self._by_token.get(hash_token(secret.decode("utf-8", "surrogateescape")))
+        while True:
+            kept = self._password_of(name)
+            is_right = await self._passwords.run(failures_count, is_password, secret, kept)
+            if kept == self._password_of(name):  # Otherwise it was changed during the check.
+                return self._users[name] if is_right and kept is not NOBODYS else None
+
+    def _password_of(self, name: str) -> str:
         user = self._users.get(name)
-        kept = NOBODYS if user is None or user.password is None else user.password
-        is_right = await self._passwords.run(failures_count, is_password, secret, kept)
-        return user if is_right and kept is not NOBODYS else None
+        return NOBODYS if user is None or user.password is None else user.password
 
     def _tell(self, outcome: User | Failure, digest: bytes, address: str) -> None:
         """Send the result to all waiting requests. Those that were cancelled have fired already."""
         if isinstance(outcome, User):
-            if self._users.get(outcome.name) == outcome:
-                _remember(self._right, digest, outcome)
-            else:
-                outcome = Failure(LoginNeeded(_WRONG))  # The user was changed during the check.
+            _remember(self._right, digest, outcome)
         self._waiting[address] -= 1
         if not self._waiting[address]:
             del self._waiting[address]

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from socket import gethostname
 from typing import TYPE_CHECKING, Any, Final
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IProtocolFactory, IStreamClientEndpoint
 from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
@@ -159,8 +159,9 @@ class ClusterUsers:
         self._node = node
         self._logins = logins
         self._users = _NO_USERS
-        #: Logins that wait until this node has applied everything that the leader had.
-        self._waiting: list[Deferred[None]] = []
+        #: Logins that wait for the read that is under way, and for the next one: the result of a read is as old as its start.
+        self._waiting: list[Deferred[bool]] = []
+        self._next: list[Deferred[bool]] = []
         self.applied()
         node.observe(self)
         logins.follow(self._catch_up)
@@ -175,21 +176,29 @@ class ClusterUsers:
     def leading(self, term: int | None) -> None:
         """Do nothing: the users do not depend on the leader."""
 
-    def _catch_up(self, age_seconds: float) -> Deferred[None] | None:
+    def _catch_up(self, age_seconds: float) -> Deferred[bool] | None:
         own_seconds = self._node.age_seconds()
         if own_seconds is not None and own_seconds < age_seconds:
             return None
-        waiting: Deferred[None] = Deferred()
-        self._waiting.append(waiting)
-        if len(self._waiting) == 1:
-            # Without a leader, the last known users can still log in, to see the status and to read stale data.
-            self._node.confirm_read().addBoth(self._caught_up)
+        waiting: Deferred[bool] = Deferred()
+        self._next.append(waiting)
+        self._confirm()
         return waiting
 
-    def _caught_up(self, _: object) -> None:
+    def _confirm(self) -> None:
+        """Start the next read. There is only one at a time, so that clients without a login cannot use up those of the node."""
+        if self._next and not self._waiting:
+            self._waiting, self._next = self._next, []
+            self._node.confirm_read().addCallbacks(lambda _: True, lambda _: False).addCallback(self._caught_up)
+
+    def _caught_up(self, is_confirmed: bool) -> None:
+        self.applied()  # A read may be answered before the observers are notified.
         waiting, self._waiting = self._waiting, []
+        if not is_confirmed:  # The next read would most likely take as long, and fail, too.
+            waiting, self._next = waiting + self._next, []
+        self._confirm()
         for each in waiting:
-            each.callback(None)
+            each.callback(is_confirmed)
 
 
 class Access:
@@ -218,6 +227,8 @@ class Access:
         if settings.user_file is not None:
             self._users = KeptUsers(self._reactor, settings.user_file, *self._threads)
             self._users.start()
+            # Until `report`, this node has none of the users of its cluster.
+            self._users.logins.follow(lambda age_seconds: succeed(False))
         self._warn_of_an_open_port()
         hosts = Hosts(self._own_names(), settings.allowed_hosts, has_users=self._users is not None)
         return Guard(hosts, None if self._users is None else self._users.logins)

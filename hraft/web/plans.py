@@ -114,6 +114,13 @@ def uses(plan: Plan[Any]) -> Iterable[Touch]:
     return plan.touches if isinstance(plan, Read | Write | Call | Then) else ()
 
 
+def is_local(plan: Plan[Any]) -> bool:
+    """Return whether a plan certainly changes nothing, and reads only what this node has now."""
+    if isinstance(plan, Then):
+        return is_local(plan.plan)
+    return plan.freshness.level is None if isinstance(plan, Read) else not isinstance(plan, Write | Call)
+
+
 # --- parameters that most reads and writes have -----------------------------------------------------
 
 LEVEL: Final = Choice(

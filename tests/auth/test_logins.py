@@ -101,10 +101,20 @@ class LoginTests(SynchronousTestCase):
         waiting = self.logins.user_of(basic("ada", "sesame:x").replace(b"Basic", b"basic"), "a")
         self.logins.replace({"ada": User("ada", "read", hash_password(b"other", log_n=10))})
         self.thread.work()
+        self.thread.work()
         self.failureResultOf(waiting, LoginNeeded)  # type: ignore[arg-type]
         self.assertEqual(["LoginNeeded"] * 2, [self.ask(RIGHT), self.ask(b"Bearer token-1")])
         found = self.ask(basic("ada", "other"))
         self.assertEqual("read", found.role if isinstance(found, User) else found)
+
+    def test_a_right_password_stays_right_while_its_user_changes(self) -> None:
+        """Its tokens are revoked and renewed, for example. A 401 would be final for the client."""
+        waiting: Any = self.logins.user_of(RIGHT, "a")
+        for tokens in ((), (hash_token("new"),)):
+            changed = User("ada", "write", ADA.password, tokens)
+            self.logins.replace({"ada": changed})
+        self.assertEqual(1, self.thread.work())
+        self.assertEqual(changed, self.successResultOf(waiting))
 
     @pytest.mark.scenario("O20")
     def test_o20_failed_logins_are_limited(self) -> None:

@@ -98,8 +98,8 @@ ACCESS = (
         "O8m",
         "a password that is being checked while the users change is compared with the old file",
         "auth/logins",
-        "            if self._users.get(outcome.name) == outcome:\n",
-        "            if True:\n",
+        "if kept == self._password_of(name):",
+        "if True:",
         unseen=_NO_WEB,
     ),
     bug(
@@ -114,8 +114,8 @@ ACCESS = (
         "O8o",
         "for an unknown user, no hash is computed, so the response is faster",
         "auth/logins",
-        "        is_right = await self._passwords.run(",
-        "        if kept is NOBODYS:\n            return None\n        is_right = await self._passwords.run(",
+        "is_right = await self._passwords.run(",
+        "is_right = kept is not NOBODYS and await self._passwords.run(",
         unseen=_NO_WEB,
     ),
     bug(

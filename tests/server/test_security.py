@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from base64 import b64encode
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -12,8 +13,9 @@ from held_thread import DeafReactor
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.logger import LogEvent, globalLogPublisher
 
-from hraft.auth.users import hash_token, line_of
-from hraft.errors import LoginNeeded, ReadFailed
+from hraft.auth.logins import FAILED_LOGINS_OF_USER_COUNT, Unconfirmed
+from hraft.auth.users import hash_password, hash_token, line_of
+from hraft.errors import LoginNeeded, LoginsBusy, ReadFailed, TooManyLogins
 from hraft.feature_level import FEATURE_LEVEL
 from hraft.kv.commands import RemoveUser, SetUser, Simple, encode_command
 from hraft.kv.store import KeyValueStore
@@ -99,6 +101,12 @@ class Reported:
         for observer in self.observers:
             observer.applied()
 
+    def answer_reads(self, is_confirmed: bool = True) -> None:
+        """Answer all reads, including those that this starts."""
+        while self.reads:
+            read = self.reads.pop(0)
+            read.callback(1) if is_confirmed else read.errback(ReadFailed("no leader"))
+
     def members(self) -> list[tuple[str, ...]]:
         self.look()
         return [alarm.members for alarm in self.alarms.active if alarm.kind == USERS_MISSING]
@@ -149,52 +157,84 @@ class TestClusterUsers:
         users.chmod(0o600)
         access = access_of("--auth", f"file:{users}")
         self.guard = access.open()
+        assert self.guard.logins is not None
+        self.logins = self.guard.logins
+        self.before_the_start = [self.login("file"), self.login("ada")]
         yield Reported(access)
         access.close()
 
     def login(self, token: str) -> Any:
         """Return the name of the user, the error, or the Deferred."""
-        assert self.guard.logins is not None
+        return self.check(b"Bearer " + token.encode())
+
+    def check(self, header: bytes) -> Any:
         outcome: list[Any] = []
-        asked = maybeDeferred(self.guard.logins.user_of, b"Bearer " + token.encode(), "192.0.2.1")
-        asked.addCallbacks(lambda user: user.name, lambda failure: type(failure.value)).addCallback(outcome.append)
+        asked: Deferred[Any] = maybeDeferred(self.logins.check, header, "192.0.2.1")  # type: ignore[call-overload]
+        asked.addCallbacks(lambda user: getattr(user, "name", type(user)), lambda failure: type(failure.value))
+        asked.addCallback(outcome.append)
         return outcome[0] if outcome else outcome
+
+    def add_ada(self, reported: Reported) -> None:
+        """Add a user, who logs in once."""
+        reported.apply(1, SetUser(ADA))
+        first = self.login("ada")
+        reported.answer_reads()
+        assert ["ada"] == first
 
     def test_changed_users_count_at_once(self, reported: Reported) -> None:
         """As soon as the command is applied, also where a login is cached."""
-        reported.apply(1, SetUser(ADA))
+        self.add_ada(reported)
         assert ["ada", "root"] == [self.login("ada"), self.login("file")]
         reported.apply(2, RemoveUser("ada"))
         removed = self.login("ada")
-        reported.reads[0].callback(2)
+        reported.answer_reads()
         assert ([LoginNeeded], "root") == (removed, self.login("file"))
 
     def test_new_user_may_reach_another_node_first(self, reported: Reported) -> None:
         """Through another node: this one will apply the command in a moment."""
         waiting = [self.login("ada"), self.login("eve")]
         reported.apply(1, SetUser(ADA))
-        reported.reads[0].callback(1)
+        reported.answer_reads()
         assert [["ada"], [LoginNeeded]] == waiting
 
-    def test_node_that_lags_behind_catches_up_before_a_login(self, reported: Reported) -> None:
-        """It first catches up, because the user may have been removed. Those in its own file do not wait."""
+    def test_a_login_does_not_join_an_earlier_read(self, reported: Reported) -> None:
+        """The leader may have answered that one before the user was added."""
+        early, late = self.login("ada"), self.login("ada")
+        assert 1 == len(reported.reads)
+        reported.reads.pop().callback(0)
         reported.apply(1, SetUser(ADA))
-        assert ["ada", "root"] == [self.login("ada"), self.login("file")]
+        reported.answer_reads()
+        assert [[LoginNeeded], ["ada"]] == [early, late]
+
+    def test_node_that_lags_behind_catches_up_before_a_login(self, reported: Reported) -> None:
+        """The user may have been removed. Those in its own file do not wait. A read ends before observers are notified."""
+        self.add_ada(reported)
         reported.age_seconds = 9.0
         waiting = [self.login("ada"), self.login("ada")]
         assert ([[], []], "root", 1) == (waiting, self.login("file"), len(reported.reads))
-        reported.apply(2, RemoveUser("ada"))
-        for read in reported.reads:
-            read.callback(2)
-        assert ([[LoginNeeded]] * 2, 2) == (waiting, len(reported.reads))
+        reported.store.apply(2, encode_command(RemoveUser("ada"), FEATURE_LEVEL))
+        reported.answer_reads()
+        assert [[LoginNeeded]] * 2 == waiting
 
-    def test_node_without_a_leader_accepts_known_users(self, reported: Reported) -> None:
-        """Operators need the status then."""
-        reported.apply(1, SetUser(ADA))
+    def test_node_without_a_leader_confirms_and_rejects_no_user(self, reported: Reported) -> None:
+        """A known one may have been removed, and an unknown one added. One failed read answers all of them."""
+        self.add_ada(reported)
         reported.age_seconds = 9.0
-        waiting = self.login("ada")
-        reported.reads[0].errback(ReadFailed("no leader"))
-        assert ["ada"] == waiting
+        waiting = [self.login("ada"), self.login("eve")]
+        reported.reads.pop().errback(ReadFailed("no leader"))
+        assert ([[Unconfirmed], [LoginsBusy]], "root", []) == (waiting, self.login("file"), reported.reads)
+
+    def test_node_that_is_still_joining_rejects_no_user(self, reported: Reported) -> None:
+        """It only has those in its file."""
+        assert ["root", LoginsBusy] == self.before_the_start
+
+    def test_guesses_are_limited_without_a_leader(self, reported: Reported) -> None:
+        """A right one would be answered differently."""
+        self.logins._passwords._run_in_thread = maybeDeferred
+        reported.apply(1, SetUser(User("ada", "read", hash_password(b"sesame street", log_n=10))))
+        waiting = [self.check(b"Basic " + b64encode(b"ada:%d" % number)) for number in range(FAILED_LOGINS_OF_USER_COUNT + 1)]
+        reported.answer_reads(is_confirmed=False)
+        assert [[LoginsBusy]] * FAILED_LOGINS_OF_USER_COUNT + [[TooManyLogins]] == waiting
 
 
 def test_unusable_user_file_is_an_alarm(tmp_path: Path) -> None:

@@ -25,6 +25,7 @@ from hraft.web.api import Api
 from hraft.web.guard import Guard, Hosts
 from hraft.web.messages import DONE, Request, Response
 from hraft.web.permissions import READER
+from hraft.web.routing import Endpoint
 
 
 class New:
@@ -112,7 +113,7 @@ class RefusalTests(SynchronousTestCase):
     def test_clients_behind_a_proxy_are_counted_separately(self) -> None:
         """Is counted as who he is, where --haddr is a haproxy: endpoint: one client behind it must not lock out all others."""
         site, peers = GuardedSite(), []
-        self.patch(site.logins, "user_of", lambda header, address, peers=peers: peers.append(address) or USERS["reader"])
+        self.patch(site.logins, "check", lambda header, address, peers=peers: peers.append(address) or USERS["reader"])
         transport = StringTransport(peerAddress=IPv4Address("TCP", "127.0.0.1", 5))
         connection = HAProxyWrappingFactory(site.served.site).buildProtocol(transport.getPeer())
         connection.makeConnection(transport)
@@ -256,6 +257,6 @@ class ChangeTests(SynchronousTestCase):
 
         secret = (b"authorization", (EVERYBODY["admin"] or "").encode())
         asked = Request(b"GET", b"/key/web/a", b"", b"", (secret,))
-        self.successResultOf(maybeDeferred(site.served.api.carry_out, READER, handler, asked))
+        self.successResultOf(maybeDeferred(site.served.api.carry_out, Endpoint(READER), handler, asked))
         self.assertEqual("admin", seen[0].user)
         self.assertNotIn(b64encode(b"admin:sesame").decode()[:12], repr(seen[0]))

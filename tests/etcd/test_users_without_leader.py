@@ -1,0 +1,131 @@
+"""A node that is cut off may have users who were removed long ago. HTTP, the gateway and gRPC only let them read its old data."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+from test_grpc import GrpcTestCase
+from test_permissions import EXAMPLES
+from twisted.internet.defer import fail
+from twisted.internet.task import Clock
+from twisted.trial.unittest import SynchronousTestCase
+from users_doubles import EVERYBODY, USERS, GuardedSite, at_once
+from web_doubles import FakeLeaseClock, FakeNode, post
+
+from hraft.auth.logins import Logins
+from hraft.errors import ReadFailed
+from hraft.etcd import messages as m
+from hraft.etcd.gateway import EtcdApi
+from hraft.etcd.service import CALLS, EtcdService
+from hraft.etcd.users import USER_CALLS
+from hraft.kv.commands import Command, RemoveUser, Set, SetUser, encode_command
+from hraft.server.security import ClusterUsers
+from hraft.web.dashboard import FILES
+
+ADMIN = EVERYBODY["admin"] or ""
+
+
+def change(node: Any, *commands: Command) -> None:
+    """Apply commands in one batch."""
+    for command in commands:
+        node.put_line(100, encode_command(command, node.feature_level))
+    node.change()
+
+
+def share_users(node: Any, logins: Logins) -> None:
+    """Move the users from the file to the cluster."""
+    logins.replace({})
+    ClusterUsers(node, logins)
+    change(node, *map(SetUser, USERS.values()))
+
+
+def cut_off(node: Any) -> None:
+    """Let only the read of a login fail. All else would succeed, as if the leader were back by then."""
+    node.known_age_seconds = 1.5
+    node.confirm_read = lambda *level: node.ask("confirm_read", *level) if level else fail(ReadFailed("no leader"))
+    node.asked.clear()
+
+
+class HttpTests(SynchronousTestCase):
+    def setUp(self) -> None:
+        node: Any = FakeNode()
+        self.site = GuardedSite(node=node, extensions=lambda hub: [EtcdApi(self.service(node), hub)])
+        share_users(node, self.site.logins)
+        cut_off(node)
+
+    def service(self, node: Any) -> EtcdService:
+        return EtcdService(node, FakeLeaseClock(node), None)
+
+    def test_no_route_asks_the_cluster(self) -> None:
+        """Only the status and local reads are answered."""
+        answered = set()
+        for example in EXAMPLES:
+            reply = self.site.ask(example.method, example.target, example.body, "admin")
+            if reply.status == 503:
+                self.assertEqual("no_leader", reply.json()["code"], example)
+                self.assertEqual(None if example.method == "GET" else "not done", reply.json().get("outcome"), example)
+            elif (
+                reply.status < 300 and example.path not in FILES and not example.target.startswith(("/key/", "/livez", "/readyz"))
+            ):
+                answered.add(example.target)
+            self.assertEqual([], self.site.node.asked, example)
+        status = {"/status", "/v1/status", "/v1/cluster", "/v1/discovery", "/v1/events", "/v1/user", "/metrics"}
+        self.assertEqual({*status, "/v1/openapi.json", "/v1/kv/web/a?raw&level=stale"}, answered)
+
+    def test_nothing_is_refused_for_good(self) -> None:
+        """The user may have been added, or given more keys. Keys that it lacks here stay hidden."""
+        for who, target in (("wrong", "/v1/status"), ("guest", "/key/web/a"), ("guest", "/v1/users")):
+            reply = self.site.ask("GET", target, who=who)
+            self.assertEqual((503, "1"), (reply.status, reply.headers["retry-after"]), target)
+        self.assertEqual([200, 401], [self.site.ask("GET", "/key/shared/a", who=who).status for who in ("guest", "nobody")])
+
+    def test_a_write_is_refused_before_its_body(self) -> None:
+        """Otherwise it would wait for the leader twice."""
+        client = self.site.served.connect()
+        client.send(post(b"x" * 100_000, f"Authorization: {ADMIN}")[:-1000])
+        self.assertEqual(b"HTTP/1.1 503", client.received()[:12])
+
+    def test_the_gateway(self) -> None:
+        """Clients of etcd try another node after 503."""
+        for path, body, status in (
+            ("kv/put", b'{"key":"YQ=="}', 503),
+            ("kv/range", b'{"key":"YQ=="}', 503),
+            ("watch", b'{"create_request":{"key":"YQ=="}}', 503),
+            ("kv/range", b'{"key":"YQ==","serializable":true}', 200),
+        ):
+            self.assertEqual(status, self.site.ask("POST", f"/v3/{path}", body, "admin").status, path)
+        self.assertEqual([], self.site.node.asked)
+
+
+class GrpcTests(GrpcTestCase):
+    def setUp(self) -> None:
+        self.logins = Logins({}, at_once, Clock().seconds)
+        super().setUp()
+        share_users(self.node, self.logins)
+
+    def test_no_call_asks_the_cluster(self) -> None:
+        """Operators can log in, and see the status."""
+        cut_off(self.node)
+        answered = set()
+        for call in (*CALLS, *USER_CALLS):
+            message: Any = m.Empty() if call.message is None else call.message()
+            if hasattr(message, "key"):
+                message = replace(message, key=b"a")
+            number = self.open(call.name, token=ADMIN)
+            self.send(number, message, is_last=True)
+            if self.ends[number]["grpc-status"] != "14":
+                answered.add(call.name.partition("/")[2])
+            self.assertEqual([], self.node.asked, call.name)
+        self.assertEqual({"Status", "Alarm", "Defragment", "MemberList", "Hash", "HashKV", "AuthStatus"}, answered)
+        self.call("Auth/Authenticate", m.AuthenticateRequest("admin", "sesame:street"), m.AuthenticateResponse)
+        self.call("KV/Range", m.RangeRequest(b"a", serializable=True), m.RangeResponse, token=ADMIN)
+
+    def test_an_open_watch_gets_nothing_after_the_removal(self) -> None:
+        """The node applies the removal and later writes together when it catches up."""
+        number = self.open("Watch/Watch", token=ADMIN)
+        self.send(number, m.WatchRequest(m.WatchCreateRequest(b"a")))
+        self.assertEqual([True], [each.created for each in self.messages(number, m.WatchResponse)])
+        change(self.node, RemoveUser("admin"), Set(b"a", b"new"))
+        self.talk()
+        self.assertEqual(([], "14"), (self.messages(number, m.WatchResponse), self.ends[number]["grpc-status"]))
