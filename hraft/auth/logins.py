@@ -523,8 +523,12 @@ class KeptUsers:
         if isinstance(users, BadUserFile):
             raise users
         assert self._stamp is not None
+        removed = self.logins.file_users.keys() - users.keys()
         self.logins.replace(users)
         self._set_problem("")
+        for name in sorted(filter(self.logins.user_called, removed)):
+            words = "{path}: {user} was removed, but the user of the cluster with this name can log in; see `hraft users list`"
+            _log.warn(words, path=self.path, user=name)
         _log.info("{path}: reloaded the user file, {count} users", path=self.path, count=len(users))
         self._warn(self._stamp, users)
 

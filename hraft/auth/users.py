@@ -21,10 +21,18 @@ import msgspec
 from hraft import limits
 from hraft.errors import BadUserFile
 from hraft.kv.json_input import check_names
-from hraft.kv.users import PASSWORD_HASH_BYTES, User, UserRecord, fields_of, password_parts, user_of
+from hraft.kv.users import PASSWORD_HASH_BYTES, Role, Rule, User, UserRecord, fields_of, password_parts, user_of
 from hraft.net.certificates import read_ordinary
 
 USER_FILE_BYTES = 4 * 1024 * 1024
+
+
+def with_role(user: User, role: Role) -> User:
+    """Return a user with another role for the same keys. With the role read, it can still read those that it could write."""
+    rules = user.rules
+    if role == "read" and rules is not None:
+        rules = tuple(dict.fromkeys(Rule(rule.prefix, "read") for rule in rules))
+    return msgspec.structs.replace(user, role=role, rules=rules)
 
 
 # --- secrets ----------------------------------------------------------------------------------------

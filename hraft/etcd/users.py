@@ -1,7 +1,8 @@
 """The calls of etcd for users and roles, with the users of the cluster (`hraft users`).
 
 A user here has one of three roles, and can be limited to some keys. So these roles are the only ones, and a user without any has
-no keys. etcd's role `root` is `admin`.
+no keys. etcd's role `root` is `admin`. In etcd, the keys belong to a role, so a limited user is shown with a role of its own,
+such as `write:bob`.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from hraft import limits
 from hraft.auth.logins import Logins
 from hraft.etcd.messages import (
     GrantRoleRequest,
@@ -24,10 +26,11 @@ from hraft.etcd.messages import (
     UserListResponse,
     UserRequest,
 )
-from hraft.etcd.service import INVALID, PRECONDITION, EtcdCall, EtcdError, EtcdService
+from hraft.etcd.service import EXHAUSTED, INVALID, PRECONDITION, EtcdCall, EtcdError, EtcdService
 from hraft.kv.commands import RemoveUser, SetUser
+from hraft.kv.ranges import prefix_end
 from hraft.kv.store import KeyValueStore
-from hraft.kv.users import ROLES, Role, User, check_user
+from hraft.kv.users import ROLES, Role, Rule, User, check_user
 from hraft.node import NodeService
 from hraft.web.messages import Request
 from hraft.web.permissions import ADMIN
@@ -54,6 +57,22 @@ def _role(name: str) -> Role:
     raise EtcdError(PRECONDITION, "etcdserver: role name not found")
 
 
+def _shown_role(user: User) -> str | None:
+    """Return the name of a user's role in etcd, or None for a user without any access."""
+    if user.rules is None:
+        return user.role
+    return None if (user.role, user.rules) == ("read", ()) else f"{user.role}:{user.name}"
+
+
+def _cluster_user(service: EtcdService, store: KeyValueStore, name: str) -> User:
+    """Return a user who can be changed. A user in the file would keep its access, even if the cluster has one with this name."""
+    if name in _enabled(service).file_users:
+        raise EtcdError(PRECONDITION, "etcdserver: this user is in a file; use `hraft users` there")
+    if name not in store.users:
+        raise EtcdError(PRECONDITION, "etcdserver: user name not found")
+    return store.users[name]
+
+
 def _set(service: EtcdService, user: User, former_index: int | None = None) -> Plan[HeaderResponse]:
     try:
         check_user(user)
@@ -65,15 +84,12 @@ def _set(service: EtcdService, user: User, former_index: int | None = None) -> P
 
 def _changed(service: EtcdService, name: str, change: Callable[[User], User]) -> Plan[HeaderResponse]:
     """Replace a user of the cluster with the result of `change`."""
-    logins = _enabled(service)
+    _enabled(service)
 
     def answer(store: KeyValueStore) -> Plan[HeaderResponse]:
-        user = store.users.get(name)
-        if user is None:
-            if name in logins.file_users:
-                raise EtcdError(PRECONDITION, "etcdserver: this user is in a file; use `hraft users` there")
-            raise EtcdError(PRECONDITION, "etcdserver: user name not found")
-        return _set(service, change(user), user.index)
+        user = _cluster_user(service, store, name)
+        changed = change(user)
+        return HeaderResponse(service.header()) if changed == user else _set(service, changed, user.index)
 
     return Read((), answer)
 
@@ -107,7 +123,8 @@ def get_user(service: EtcdService, message: UserRequest, request: Request) -> Pl
         user = _users(service, store).get(message.name)
         if user is None:
             raise EtcdError(PRECONDITION, "etcdserver: user name not found")
-        return RolesResponse(service.header(), [] if user.rules == () else [user.role])
+        role = _shown_role(user)
+        return RolesResponse(service.header(), [] if role is None else [role])
 
     return Read((), answer)
 
@@ -119,6 +136,8 @@ def add_user(service: EtcdService, message: UserRequest, request: Request) -> Pl
         def answer(store: KeyValueStore) -> Plan[HeaderResponse]:
             if message.name in _users(service, store):
                 raise EtcdError(PRECONDITION, "etcdserver: user name already exists")
+            if len(store.users) >= limits.USERS_COUNT:
+                raise EtcdError(EXHAUSTED, f"etcdserver: the limit of {limits.USERS_COUNT} users is reached")
             return _set(service, User(message.name, "read", password, rules=()))
 
         return Read((), answer)
@@ -140,25 +159,33 @@ def delete_user(service: EtcdService, message: UserRequest, request: Request) ->
     _enabled(service)
 
     def answer(store: KeyValueStore) -> Plan[HeaderResponse]:
-        if message.name not in store.users:
-            raise EtcdError(PRECONDITION, "etcdserver: user name not found")
-        return Write(RemoveUser(message.name), lambda _: HeaderResponse(service.header()))
+        return Write(RemoveUser(_cluster_user(service, store, message.name).name), lambda _: HeaderResponse(service.header()))
 
     return Read((), answer)
 
 
 def grant_role(service: EtcdService, message: GrantRoleRequest, request: Request) -> Plan[HeaderResponse]:
-    """Give a user this role for all keys, instead of the former one."""
-    role = _role(message.role)
-    return _changed(service, message.user, lambda user: replace(user, role=role, rules=None))
+    """Give a user without access this role for all keys, or raise the role of a user. Never remove a right or a limit."""
+    role = _role(message.role.removesuffix(f":{message.user}"))
+
+    def change(user: User) -> User:
+        if _shown_role(user) is None:
+            return replace(user, role=_role(message.role), rules=None)
+        if user.is_at_least(role):
+            return user
+        if user.rules is not None:
+            raise EtcdError(PRECONDITION, "etcdserver: this user is limited to some keys; use `hraft users change`")
+        return replace(user, role=_role(message.role))
+
+    return _changed(service, message.user, change)
 
 
 def revoke_role(service: EtcdService, message: RevokeRoleRequest, request: Request) -> Plan[HeaderResponse]:
     """Take away the role of a user."""
-    role = _role(message.role)
+    role = _role(message.role.removesuffix(f":{message.name}"))
 
     def change(user: User) -> User:
-        if user.role != role or user.rules == ():
+        if user.role != role or _shown_role(user) is None:
             raise EtcdError(PRECONDITION, "etcdserver: role is not granted to the user")
         return replace(user, role="read", rules=())
 
@@ -174,9 +201,23 @@ def list_roles(service: EtcdService, message: None, request: Request) -> Plan[Ro
 
 
 def get_role(service: EtcdService, message: RoleRequest, request: Request) -> Plan[RoleResponse]:
-    """Return the permissions of a role: all keys."""
-    kind = PermissionType.READ if _role(message.role) == "read" else PermissionType.READWRITE
-    return RoleResponse(service.header(), [KeyPermission(kind, b"\0", b"\0")])
+    """Return the permissions of a role: all keys, or those of its user."""
+    role, colon, name = message.role.partition(":")
+    if not colon:
+        return RoleResponse(service.header(), [_permission(Rule(b"", "read" if _role(role) == "read" else "write"))])
+
+    def answer(store: KeyValueStore) -> RoleResponse:
+        user = _users(service, store).get(name)
+        if user is None or _shown_role(user) != message.role:
+            raise EtcdError(PRECONDITION, "etcdserver: role name not found")
+        return RoleResponse(service.header(), [*map(_permission, user.rules or ())])
+
+    return Read((), answer)
+
+
+def _permission(rule: Rule) -> KeyPermission:
+    kind = PermissionType.READ if rule.access == "read" else PermissionType.READWRITE
+    return KeyPermission(kind, rule.prefix or b"\0", prefix_end(rule.prefix) or b"\0")
 
 
 USER_CALLS: Final = (

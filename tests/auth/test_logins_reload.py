@@ -67,6 +67,15 @@ def errors_in(events: list[LogEvent]) -> list[str]:
     return [event["reason"] for event in events if event["log_level"].name == "error"]
 
 
+def test_removed_user_who_is_also_in_the_cluster_is_a_warning(tmp_path: Path, logged: list[LogEvent]) -> None:
+    """As after `hraft users import`: that one can log in from now on."""
+    edited = Edited(tmp_path / "users", ADA, BOB)
+    edited.kept.logins.replace_cluster_users({"ada": ADA})
+    edited.write(b"# no users\n")
+    edited.wait()
+    assert ["ada"] == [event["user"] for event in logged if "was removed" in event["log_format"]]
+
+
 def test_changed_file_is_loaded(tmp_path: Path) -> None:
     """By itself within seconds: who is removed is out, who is added is in."""
     edited = Edited(tmp_path / "users", ADA)

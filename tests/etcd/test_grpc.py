@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+from itertools import product
 from typing import Any, TypeVar
 from unittest.mock import patch
 
@@ -25,6 +26,7 @@ from hraft.etcd.grpc import GrpcServer
 from hraft.etcd.protobuf import decode, encode, framed
 from hraft.etcd.service import EtcdService
 from hraft.kv.commands import Compact, Set
+from hraft.kv.users import ROLES, Rule, User
 from hraft.web.guard import Guard, Hosts
 
 T = TypeVar("T", bound=Struct)
@@ -418,6 +420,50 @@ class UserTests(GrpcTestCase):
         user("Delete", m.UserRequest("new"))
         self.assertEqual({}, self.node.state_machine.users)
         self.assertEqual(["read", "write", "admin"], self.call("Auth/RoleList", m.Empty(), m.RolesResponse, token=admin).roles)
+
+    def test_a_grant_removes_no_right_and_no_limit(self) -> None:
+        """For each kind of user and each role. A limited user cannot get a higher one: it would not say for which keys."""
+        admin, rules = EVERYBODY["admin"] or "", (Rule(b"app/", "read"),)
+        for role, limit, granted in product(ROLES, (None, rules), ROLES):
+            if role == "admin" and limit:
+                continue
+            self.node.state_machine.users = {"bob": User("bob", role, rules=limit, index=1)}
+            number = self.open("Auth/UserGrantRole", token=admin)
+            self.send(number, m.GrantRoleRequest("bob", granted), is_last=True)
+            highest, bob = max(role, granted, key=ROLES.index), self.node.state_machine.users["bob"]
+            expected = ("9", role, limit) if limit and highest != role else ("0", highest, limit)
+            self.assertEqual(expected, (self.ends[number]["grpc-status"], bob.role, bob.rules), (role, limit, granted))
+
+    def test_a_limited_user_is_shown_with_its_keys(self) -> None:
+        """`etcdctl user get --detail` asks for the keys of each role. That role gives no other user anything."""
+        admin = EVERYBODY["admin"] or ""
+        self.node.state_machine.users = {
+            "bob": User("bob", "write", rules=(Rule(b"app/", "write"), Rule(b"", "read")), index=1),
+            "new": User("new", "read", rules=(), index=2),
+        }
+        self.assertEqual(["write:bob"], self.call("Auth/UserGet", m.UserRequest("bob"), m.RolesResponse, token=admin).roles)
+        found = self.call("Auth/RoleGet", m.RoleRequest("write:bob"), m.RoleResponse, token=admin)
+        own = m.KeyPermission(m.PermissionType.READWRITE, b"app/", b"app0")
+        self.assertEqual([own, m.KeyPermission(m.PermissionType.READ, b"\0", b"\0")], found.perm)
+        for role in ("write:bob", "write:new"):
+            self.assertEqual(9, self.failed("Auth/UserGrantRole", m.GrantRoleRequest("new", role), token=admin)[0])
+        self.call("Auth/UserRevokeRole", m.RevokeRoleRequest("bob", "write:bob"), m.HeaderResponse, token=admin)
+        self.assertEqual((), self.node.state_machine.users["bob"].rules)
+
+    def test_a_user_who_is_in_the_file_too_is_not_changed(self) -> None:
+        """As after `hraft users import`. The change would be reported, and the user would keep its access."""
+        self.node.state_machine.users = {"writer": User("writer", "write", index=1)}
+        for call, message in (
+            ("Delete", m.UserRequest("writer")),
+            ("RevokeRole", m.RevokeRoleRequest("writer", "write")),
+            ("ChangePassword", m.UserRequest("writer", "another one")),
+        ):
+            self.assertIn("is in a file", self.failed(f"Auth/User{call}", message, token=EVERYBODY["admin"] or "")[1])
+
+    def test_the_number_of_users_is_limited(self) -> None:
+        """As under /v1."""
+        with patch.object(limits, "USERS_COUNT", 0):
+            self.assertEqual(8, self.failed("Auth/UserAdd", m.UserRequest("new"), token=EVERYBODY["admin"] or "")[0])
 
     def test_changes_of_users_that_are_refused(self) -> None:
         """With the texts of etcd, as far as it has one."""

@@ -7,6 +7,7 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
+from twisted.internet.defer import Deferred
 from users_doubles import USERS, SharedUsers, basic
 from web_doubles import FakeApplied, Served, get
 
@@ -101,6 +102,29 @@ def test_users_can_change_their_own_password(site: SharedUsers) -> None:
     assert 200 == site.login("bob", "open sesame")
     site.change("POST", "/v1/users", {"user": "job", "role": "read", "token_hashes": [hash_token("t")]})
     assert 403 == site.ask("PUT", "/v1/user/password", body, Authorization="Bearer t").status
+
+
+def test_an_own_password_does_not_replace_a_newer_one(site: SharedUsers) -> None:
+    """An admin sets one to lock out a thief, whose own change is being hashed."""
+    site.change("POST", "/v1/users", BOB)
+    hashing: Deferred[str] = Deferred()
+    with patch.object(site.logins, "hash_password", return_value=hashing):
+        thief = site.begin(
+            "PUT", "/v1/user/password", b'{"password":"of the thief"}', Authorization=basic("bob", "sesame street")
+        )
+    site.change("PATCH", "/v1/users/bob", {"password": "of the admin"})
+    hashing.callback(hash_password(b"of the thief", log_n=10))
+    assert b'"user_changed"' in thief.received()
+    assert is_password(b"of the admin", site.node.state_machine.users["bob"].password or "")
+
+
+def test_a_lower_role_keeps_the_keys(site: SharedUsers) -> None:
+    """The user can read what it could write, and nothing else."""
+    site.change("POST", "/v1/users", {**BOB, "keys": [{"prefix": "web/", "access": "write"}]})
+    assert (200, DONE) == site.change("PATCH", "/v1/users/bob", {"role": "read"})
+    header = basic("bob", "sesame street")
+    requests = ("GET", "web/a"), ("DELETE", "web/a"), ("GET", "other/a")
+    assert [200, 403, 403] == [site.ask(method, f"/v1/kv/{key}", Authorization=header).status for method, key in requests]
 
 
 @pytest.mark.parametrize(
