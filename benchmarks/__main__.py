@@ -1,9 +1,10 @@
-"""`python -m benchmarks --help`: a command for each measurement in docs/performance.md."""
+"""`python -m benchmarks --help`: a command for each measurement in docs/performance.md, and the endurance run."""
 
 from __future__ import annotations
 
 import argparse
 import http.client
+import os
 import signal
 import statistics
 import tempfile
@@ -120,9 +121,19 @@ def stability(cluster: Cluster, arguments: argparse.Namespace) -> None:
     """Run at full load for a while, and count unnecessary elections."""
     leader = cluster.start(arguments.nodes)[0]
     before = leader.status()["term"]
-    _print(f"POST /key, 64 clients, {arguments.minutes:g} minutes", wrk(leader, 64, 60 * arguments.minutes))
+    minutes = arguments.minutes or 2.0
+    _print(f"POST /key, 64 clients, {minutes:g} minutes", wrk(leader, 64, 60 * minutes))
     after = cluster.leader().status()["term"]
     print(f"term before {before}, after {after}: {after - before} spurious elections")
+
+
+def endurance(cluster: Cluster, arguments: argparse.Namespace) -> None:
+    """Keep clients connected and busy while nodes fail, and check that nothing is lost, hangs or wears out."""
+    # gRPC would log each start of a node as a fork, and each lost connection.
+    os.environ.update(GRPC_ENABLE_FORK_SUPPORT="0", GRPC_VERBOSITY="NONE")
+    from benchmarks.endurance import rounds  # The other commands do not need a client of etcd.
+
+    rounds.endurance(cluster, arguments)
 
 
 def restart(cluster: Cluster, arguments: argparse.Namespace) -> None:
@@ -169,7 +180,8 @@ def _print(what: str, figure: Figure) -> None:
 
 
 _COMMANDS = {
-    each.__name__: each for each in (writes, failover, stability, restart, watches, million, appends, more_nodes, responsiveness)
+    each.__name__: each
+    for each in (writes, failover, stability, endurance, restart, watches, million, appends, more_nodes, responsiveness)
 }
 
 
@@ -181,7 +193,10 @@ def main() -> None:
     parser.add_argument("--count", type=int, default=3000, help="how many writes one after the other")
     parser.add_argument("--kills", type=int, default=20, help="how often the leader is killed")
     parser.add_argument("--watchers", type=int, default=1000, help="how many watch")
-    parser.add_argument("--minutes", type=float, default=2.0, help="how long the full load lasts")
+    parser.add_argument("--minutes", type=float, help="stability (default: 2), endurance (one round): how long it runs")
+    parser.add_argument("--memory-mib", type=int, help="endurance: limit the address space of each node, like `ulimit -v`")
+    parser.add_argument("--commit", help="endurance: run the nodes of this commit")
+    parser.add_argument("--hang-seconds", type=float, default=120.0, help="endurance: how long a call may take with all nodes up")
     parser.add_argument("--entries", type=int, default=1_000_000, help="how many entries the log gets")
     parser.add_argument("--keys", type=int, help="million (default: 1,000,000), responsiveness (200,000): how many keys")
     parser.add_argument("--rate", type=float, default=300.0, help="responsiveness: small writes a second of all 64 clients")

@@ -10,7 +10,6 @@ import argparse
 import json
 import platform
 import statistics
-import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -21,7 +20,7 @@ from benchmarks.fairness import fairness
 from benchmarks.floor import Floor, measure_floor
 from benchmarks.load import Figure, h2load, wrk_script
 from benchmarks.plot import bars, save_png
-from benchmarks.systems import ROOT, Etcd, Hraft, HraftV3, System
+from benchmarks.systems import Etcd, Hraft, HraftV3, System, checkout_of
 from hraft.etcd.messages import PutRequest, RangeRequest
 from hraft.etcd.protobuf import encode
 
@@ -153,15 +152,7 @@ def _systems(arguments: argparse.Namespace, folder: Path) -> Iterator[System]:
         elif name in ("hraft", "hraft-v3"):
             yield (Hraft if name == "hraft" else HraftV3)(name, place, reactor=reactor)
         else:
-            checkout = place / "checkout"
-            archive = subprocess.run(
-                ["git", "-C", str(ROOT), "archive", name, "hraft", "twisted"], capture_output=True, check=False
-            )
-            if archive.returncode:
-                raise SystemExit(f"{name!r} is neither hraft, nor hraft-v3, nor etcd, nor a commit of this repository")
-            checkout.mkdir()
-            subprocess.run(["tar", "-x", "-C", str(checkout)], input=archive.stdout, check=True)
-            yield Hraft(name, place, checkout, reactor=reactor)
+            yield Hraft(name, place, checkout_of(name, place / "checkout"), reactor=reactor)
 
 
 def _measure(system: System, load: Load, number: int, seconds: float) -> Row:

@@ -168,6 +168,16 @@ class Etcd(EtcdRequests):
         return self.port == port
 
 
+def checkout_of(commit: str, folder: Path) -> Path:
+    """Create a folder with the hraft of a commit, and return it."""
+    archive = subprocess.run(["git", "-C", str(ROOT), "archive", commit, "hraft", "twisted"], capture_output=True, check=False)
+    if archive.returncode:
+        raise SystemExit(f"{commit!r} is not a commit of this repository (see --help)")
+    folder.mkdir()
+    subprocess.run(["tar", "-x", "-C", str(folder)], input=archive.stdout, check=True)
+    return folder
+
+
 def _base64(text: str) -> str:
     return base64.b64encode(text.encode()).decode()
 

@@ -1,0 +1,101 @@
+"""The kinds of calls that each client makes, alone and in a crowd. Each one checks its own results.
+
+To add one, write a function that takes a `Worker`, and add it to `CALLS`. It must allow for any delay between two steps, and
+for the late execution of an attempt that has failed.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing, suppress
+from dataclasses import dataclass
+from random import Random
+
+from benchmarks.endurance.checks import Holder, Violation
+from benchmarks.endurance.driver import TTL_SECONDS, Held, LeaseGone, Record
+from benchmarks.endurance.workload import Workload
+
+_LOCKS_COUNT = 4
+
+
+@dataclass(frozen=True)
+class Worker:
+    """One task of a client. `name` is also that of its key, and `stage` is the same for all that run at the same time."""
+
+    load: Workload
+    name: str
+    stage: int
+    value_bytes: int
+    random: Random
+
+    @property
+    def key(self) -> str:
+        return self.load.prefix + self.name
+
+
+async def write_and_read(worker: Worker) -> None:
+    """A read returns the acknowledged write, or a later one."""
+    load = worker.load
+    await load.write(worker.name, worker.value_bytes)
+    load.writes.check_read(worker.key, await load.until_done("a get", lambda: load.driver.get(worker.key)))
+
+
+async def cancel(worker: Worker) -> None:
+    """A call that is cancelled at any moment does not harm the next one."""
+    load, after_seconds = worker.load, worker.random.choice((0.0, 0.0005, 0.002, 0.02))
+    value = load.new_value(worker.value_bytes)
+    await load.until_done("a cancelled put", lambda: load.driver.put_and_cancel(worker.key, value, after_seconds))
+    await load.write(worker.name, worker.value_bytes)
+
+
+async def watch(worker: Worker) -> None:
+    """A new watch begins exactly after its revision."""
+    load = worker.load
+    revision = await load.write(worker.name, worker.value_bytes)
+
+    async def first_event() -> Record:
+        async with aclosing(load.driver.watch(worker.key, revision - 1)) as records:
+            return await anext(records)
+
+    record = await load.until_done("a new watch", first_event)
+    if record.revision != revision:
+        raise Violation(f"missing event: a watch of {worker.key} began with revision {record.revision} instead of {revision}")
+    load.writes.check_read(worker.key, record)
+
+
+async def lease(worker: Worker) -> None:
+    """A key lives as long as its lease, which never ends early."""
+    load, driver = worker.load, worker.load.driver
+    key, value, began_seconds = f"leased/{worker.key}", load.new_value(1), time.monotonic()
+    number = await load.until_done("a grant", driver.grant)
+    found = None
+    with suppress(LeaseGone):
+        await load.until_done("a put with a lease", lambda: driver.put(key, value, number))
+        await load.until_done("a renewal", lambda: driver.renew(number))
+        found = await load.until_done("a get", lambda: driver.get(key))
+    if (found is None or found.value != value) and time.monotonic() < began_seconds + TTL_SECONDS:
+        raise Violation(f"missing write: the lease {number} or its key {key} was gone before its time")
+    with suppress(LeaseGone):
+        await load.until_done("a revocation", lambda: driver.revoke(number))
+    if await load.until_done("a get", lambda: driver.get(key)) is not None:
+        raise Violation(f"missing write: {key} exists after its lease {number} was revoked")
+
+
+async def lock(worker: Worker) -> None:
+    """A lock has one holder. Each stage has new locks, since a failure can leave one held until its lease expires."""
+    load = worker.load
+    name = f"locks/{load.driver.lock_recipe}/{worker.stage}/{worker.random.randrange(_LOCKS_COUNT)}"
+
+    async def acquire() -> tuple[float, Held | None]:
+        return time.monotonic(), await load.driver.lock(name)
+
+    with suppress(LeaseGone):
+        began_seconds, held = await load.until_done("a lock", acquire)
+        if held is not None:
+            with load.locks.held(name, Holder(worker.key, held.fence, began_seconds + TTL_SECONDS), time.monotonic()):
+                await load.write(worker.name, worker.value_bytes)
+            await load.until_done("a release", held.release)
+
+
+CALLS: tuple[Callable[[Worker], Awaitable[None]], ...] = (write_and_read, cancel, watch, lease, lock)
