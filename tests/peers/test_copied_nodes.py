@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 from fake_network import Node, PeersTestCase
 
 from hraft.peers.connection import PEER_SILENCE_SECONDS
 from hraft.peers.interface import PeerIdentity
-from hraft.raft.types import Envelope, TimeoutNow
+from hraft.raft.types import AppendEntriesResponse, Envelope, PreVote, RequestVote, RequestVoteResponse, TimeoutNow
 
 COPY = "copy:1"
 
@@ -21,17 +23,23 @@ class CopiedNodeTests(PeersTestCase):
         self.member.transport.set_peers({"n2": "n2:1"})
         self.original = self.start("original", 7, "n2:1")
 
-    def start(self, process: str | None, start: int | None, address: str, is_held: bool = False) -> Node:
-        """Start a process with the data of n2."""
+    def start(self, process: str | None, start: int | None, address: str, is_held: bool = False, is_active: bool = True) -> Node:
+        """Start a process with the data of n2. An active one acknowledges an entry, if it is connected."""
         node = Node(self.network, PeerIdentity("c1", "n2", f"{process or address}:80", process=process, start=start))
         self.network.nodes.append(node)
         self.network.listening[address] = node.transport.factory
         if is_held:
             node.transport.hold()
         node.transport.start(node.receivers)
-        node.transport.set_peers({"n1": "n1:1"})
+        node.transport.set_peers({"n1": "n1:1", "n3": "n3:1"})
         self.network.advance(1)
+        if is_active and node.transport.is_connected("n1"):
+            self.send(node, AppendEntriesResponse(1, True, 5, 6))
         return node
+
+    def send(self, node: Node, message: Any, to: str = "n1") -> None:
+        node.transport.send(Envelope("n2", to, message))
+        self.network.flush()
 
     def stop(self, node: Node) -> None:
         node.transport.stop()
@@ -52,7 +60,7 @@ class CopiedNodeTests(PeersTestCase):
         self.assert_peer(self.original)
         self.assertEqual([], copy.copied)
         self.network.advance(PEER_SILENCE_SECONDS + 2)
-        self.assertIn("another process is running as node 'n2', and serves HTTP at original:80", copy.copied[0])
+        self.assertEqual("node 'n2' is running already, and serves HTTP at original:80", copy.copied[0])
         self.assert_peer(self.original)
         self.assertEqual([], self.original.copied)
 
@@ -89,6 +97,95 @@ class CopiedNodeTests(PeersTestCase):
         self.network.advance(PEER_SILENCE_SECONDS + 1)
         self.assert_peer(again)
         self.assertEqual([], again.copied)
+
+    def test_data_that_is_only_sent_proves_no_second_process(self) -> None:
+        """The kernel accepts large messages for a machine that has lost its power."""
+        for connection in self.network.connections:
+            connection.vanish()
+        old = list(self.member.transport._connections_of("n2"))
+        self.original.transport.stop()
+        del self.network.listening["n2:1"]
+        again = self.start("again", 8, "new:1")
+        for _ in range(5):
+            for each in old:
+                each.resumeProducing()
+            self.network.advance(1)
+        self.network.advance(PEER_SILENCE_SECONDS + 2)
+        self.assertEqual([], again.copied)
+        self.assert_peer(again)
+
+    def test_the_original_returns_after_a_passive_copy(self) -> None:
+        """The copy lacked entries, so it has acknowledged none. From then on, the copy is the old one."""
+        self.stop(self.original)
+        copy = self.start("copy", 8, "n2:1", is_active=False)
+        for message in (
+            AppendEntriesResponse(1, False, 5),
+            AppendEntriesResponse(1, True, 0),
+            PreVote(2, 1, 1),
+            RequestVoteResponse(2, False),
+        ):
+            self.send(copy, message)
+        self.stop(copy)
+        again = self.start("again", 8, "n2:1")
+        self.assertEqual([], again.copied)
+        self.assert_peer(again)
+        self.stop(again)
+        self.assertIn("old copy", self.start("copy again", 8, COPY).copied[0])
+
+    def test_the_original_waits_for_a_passive_copy(self) -> None:
+        """It is not certain which of them is the copy, whether a member or the process at the own address reports it."""
+        self.stop(self.original)
+        for start, is_held in ((8, False), (9, True)):
+            copy = self.start(f"copy{start}", start, "n2:1", is_active=False)
+            again = self.start(f"again{start}", start, "new:1", is_held=is_held)
+            if is_held:
+                again.transport.begin("n2:1")
+            self.network.advance(10 * PEER_SILENCE_SECONDS)
+            self.assertEqual(([], [], False), (again.copied, copy.copied, again.transport.is_connected("n1")))
+            self.stop(copy)
+            self.network.advance(2)
+            self.assert_peer(again)
+            self.stop(again)
+
+    def test_a_waiting_process_ends_when_the_other_one_is_active(self) -> None:
+        """And one that is stopped meanwhile does nothing more."""
+        self.stop(self.original)
+        again = self.start("again", 8, "n2:1", is_active=False)
+        copies = [self.start(f"copy{number}", 8, f"copy:{number}", is_held=True) for number in range(2)]
+        for copy in copies:
+            copy.transport.begin("n2:1")
+        self.network.advance(2)
+        self.stop(copies[1])
+        self.send(again, AppendEntriesResponse(1, True, 5, 6))
+        self.network.advance(2)
+        self.assertEqual([["node 'n2' runs at n2:1"], []], [copy.copied for copy in copies])
+
+    def test_no_other_directory_follows_one_that_has_voted(self) -> None:
+        """Or has acknowledged entries. Also at a member that did not get that message: the other one may be down by then."""
+        other = self.network.node("n3")
+        other.transport.set_peers({"n2": "n2:1"})
+        self.stop(self.original)
+        for start, promise in enumerate(
+            (RequestVoteResponse(2, True), RequestVote(2, 1, 1), AppendEntriesResponse(2, True, 5, 6)), 8
+        ):
+            first = self.start(f"first{start}", start, "n2:1", is_active=False)
+            self.send(first, promise, to="n3")
+            self.stop(first)
+            second = self.start(f"second{start}", start, "n2:1")
+            self.assertFalse(self.member.transport.is_connected("n2"), promise)
+            self.assertIn("old copy", second.copied[0])
+            self.stop(second)
+
+    def test_a_process_becomes_active_during_its_handshake(self) -> None:
+        """Its hello says that it is passive."""
+        self.stop(self.original)
+        del self.network.listening["n2:1"]
+        first = Node(self.network, PeerIdentity("c1", "n2", "first:80", process="first", start=8))
+        first.transport.start(first.receivers)
+        first.transport.set_peers({"n1": "n1:1"})
+        self.send(first, RequestVote(2, 1, 1))
+        self.stop(first)
+        self.assertIn("old copy", self.start("second", 8, COPY).copied[0])
 
     def test_a_node_that_has_moved_is_accepted(self) -> None:
         """As the process of an earlier release, too."""

@@ -68,12 +68,20 @@ class DirectoryTests(TestCase):
     def test_a_copy_is_not_started_again(self) -> None:
         """It could take the place of the original while that restarts. The message has the way out."""
         directory = self.opened()
+        directory.remember(Identity("c1", "n2 (4f9c2a1b)"))
         directory.count_start(1000)
         directory.remember_copy("node 'n2' runs at host2:12000")
-        with self.assertRaisesRegex(DirectoryUnusable, "a copy .*host2:12000.* delete .*/start.json") as caught:
+        with self.assertRaisesRegex(DirectoryUnusable, "a copy .*host2:12000.*`hraft members replace n2`") as caught:
             directory.count_start(2000)
-        os.remove(str(caught.exception).rpartition(" delete ")[2])
-        self.assertEqual(2000, directory.count_start(2000))
+        self.assertNotIn("start.json", str(caught.exception))
+
+    def test_only_certain_marks_of_an_earlier_release_count(self) -> None:
+        """It took a node that had lost its power for a copy. An old copy would vote with its old log."""
+        directory, file = self.opened(), self.path / "start.json"
+        file.write_text('{"start":7,"copied":"another process is running as node \'n2\', and serves HTTP at h:1"}\n')
+        self.assertEqual((8, '{"start":8}\n'), (directory.count_start(2000), file.read_text()))
+        file.write_text('{"start":7,"copied":"this process has an old copy of the data of node \'n2\', which was started..."}\n')
+        self.assertRaises(DirectoryUnusable, directory.count_start, 2000)
 
     def test_a_directory_that_another_process_has_taken_over(self) -> None:
         """On shared storage, the lock of a node that was cut off expires. When it returns, it is the one that is out of date."""
