@@ -45,6 +45,15 @@ class CopiedNodeTests(PeersTestCase):
         node.transport.stop()
         self.network.advance(1)
 
+    def cut_power(self) -> None:
+        """End the original. Its connections stay open at the member."""
+        for connection in self.network.connections:
+            connection.vanish()
+        for end in list(self.original.transport._connections_of("n1")):
+            end.connectionLost()
+        self.original.transport.stop()
+        del self.network.listening["n2:1"]
+
     def assert_peer(self, node: Node) -> None:
         """n1 exchanges messages with this process as n2, and names its address to clients."""
         before = len(node.messages)
@@ -88,28 +97,23 @@ class CopiedNodeTests(PeersTestCase):
 
     def test_a_node_restarts_before_its_old_connection_is_lost(self) -> None:
         """Its machine lost the power, for example. It is accepted as soon as the silence shows that."""
-        for connection in self.network.connections:
-            connection.vanish()
-        self.original.transport.stop()
-        del self.network.listening["n2:1"]
+        self.cut_power()
         again = self.start("again", 8, "new:1")
-        self.assertEqual([], again.messages)
+        self.assertFalse(again.transport.is_connected("n1"))
         self.network.advance(PEER_SILENCE_SECONDS + 1)
         self.assert_peer(again)
         self.assertEqual([], again.copied)
 
     def test_data_that_is_only_sent_proves_no_second_process(self) -> None:
         """The kernel accepts large messages for a machine that has lost its power."""
-        for connection in self.network.connections:
-            connection.vanish()
+        self.cut_power()
         old = list(self.member.transport._connections_of("n2"))
-        self.original.transport.stop()
-        del self.network.listening["n2:1"]
         again = self.start("again", 8, "new:1")
         for _ in range(5):
             for each in old:
                 each.resumeProducing()
             self.network.advance(1)
+        self.assertEqual([True, True], [each.is_open for each in old])
         self.network.advance(PEER_SILENCE_SECONDS + 2)
         self.assertEqual([], again.copied)
         self.assert_peer(again)

@@ -166,6 +166,14 @@ MEMBERSHIP = (
         unseen="only slower",
     ),
     bug(
+        "M9d",
+        "a removal ignores that the log of a voter is unknown",
+        "raft/membership",
+        "    if not progress.is_match_known:\n",
+        "    if False:\n",
+        unseen="a second protection: a voter that is being probed does not count",
+    ),
+    bug(
         "M7c",
         "an operator can promote a learner before it has caught up",
         "raft/membership",

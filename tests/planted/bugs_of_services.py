@@ -6,6 +6,7 @@ _ONE_CLUSTER = "there is one cluster, and each address belongs to one node"
 _LINKS = "hraft.peers is not simulated"
 _PROMPTNESS = "only slower: the client gets the error after the timeout"
 _THREADS = "hraft.server.worker is not simulated"
+_RARE = "too rare for simulated worlds"
 _SECOND = "a second protection: "
 _SAME = "all simulated nodes have the same wrong data"
 
@@ -53,6 +54,44 @@ CLIENTS = (
         "node/forwarding",
         "    if failure.check(PeerUnreachable):\n        raise ProposalDropped(",
         "    if failure.check(PeerUnreachable, OutcomeUnknown):\n        raise ProposalDropped(",
+    ),
+    bug(
+        "C18a",
+        "a lost command is searched in what is left of a compacted log",
+        "node/retries",
+        "        if index < log.base.index:\n            return None\n",
+        "        index = max(index, log.base.index)\n",
+        unseen=_RARE,
+    ),
+    bug(
+        "C18b",
+        "lost commands are searched from the beginning of the last one",
+        "node/retries",
+        "min((each.after_index for",
+        "max((each.after_index for",
+    ),
+    bug(
+        "C18c",
+        "a forwarded command is searched after the end of the follower's log",
+        "node/service",
+        "max(node.commit_index, forwarder.committed_index)",
+        "node.last_index",
+        unseen=_RARE,
+    ),
+    bug(
+        "C18d",
+        "a command is forwarded without its term",
+        "node/forwarding",
+        "ForwardProposal(command, self._node.current_term)",
+        "ForwardProposal(command)",
+        unseen=_RARE,
+    ),
+    bug(
+        "C18e",
+        "a repeated write that is late is reported as not executed",
+        "node/service",
+        "deadline, OutcomeUnknown, self._submit",
+        "deadline, ProposalDropped, self._submit",
     ),
     bug(
         "C4f",
@@ -343,6 +382,62 @@ PEERS = (
         "return runtime.forwarder.propose(request.command).addCallback",
         unseen="only slower",
     ),
+    bug(
+        "N9a",
+        "a heartbeat is looked for in the middle of a box",
+        "peers/wire",
+        "not (self._rest or self._box or self._key)",
+        "not self._rest",
+        unseen=_LINKS,
+    ),
+    bug(
+        "M16a",
+        "data that was only sent proves that a second process runs",
+        "peers/transport",
+        "each.received_at_seconds -",
+        "each.alive_at_seconds -",
+        unseen=_LINKS,
+    ),
+    bug(
+        "M16b",
+        "a passive process makes another one a copy",
+        "peers/transport",
+        " and self._is_active(each)",
+        "",
+        unseen=_LINKS,
+    ),
+    bug(
+        "M16c",
+        "the start of a passive process counts",
+        "peers/transport",
+        "        if not is_passive:\n",
+        "        if True:\n",
+        unseen=_LINKS,
+    ),
+    bug(
+        "M16d",
+        "a process does not report that it is active",
+        "peers/transport",
+        "            self._report_activity(connection)\n\n    def",
+        "            pass\n\n    def",
+        unseen=_LINKS,
+    ),
+    bug(
+        "M16e",
+        "a process that becomes active during a handshake does not report it",
+        "peers/transport",
+        "if connection.is_passive and not self._accepted.is_passive:",
+        "if False:",
+        unseen=_LINKS,
+    ),
+    bug(
+        "M16f",
+        "a vote does not make a process active",
+        "peers/transport",
+        "return message.vote_granted",
+        "return False",
+        unseen=_LINKS,
+    ),
 )
 
 ALARMS = (
@@ -389,8 +484,8 @@ ALARMS = (
         "O16b",
         "the alarm for a full disk stays although the member no longer reports it",
         "node/member_status",
-        "VIEW_REPEAT_SECONDS * 3)",
-        "1e9)",
+        "members, REPORT_SECONDS)",
+        "members, 1e9)",
         unseen="the value is only displayed",
     ),
     bug(
@@ -485,12 +580,28 @@ STORE = (
         "return 1 if identity is None else identity.feature_level or 0",
     ),
     bug(
+        "O24d",
+        "only voters count for the feature level",
+        "node/upgrade",
+        "self._supported_level, node.configuration.members",
+        "self._supported_level, node.configuration.voters",
+        unseen=_RARE,
+    ),
+    bug(
         "O24c",
         "an unknown command is skipped",
         "kv/store",
         """            raise FormatUnknown(f"{reason} ({error})") from error\n""",
         """            return NotDone("bad_revision", reason)\n""",
         unseen="all simulated nodes know all commands",
+    ),
+    bug(
+        "C15c",
+        "a range with a limit changes while it is sent",
+        "kv/table",
+        "        self._age += 1\n        return islice(",
+        "        self._age += limit is None\n        return islice(",
+        unseen="responses are not rendered in steps",
     ),
     bug(
         "C15a",

@@ -184,4 +184,12 @@ WATCHES = (
         "        self.oldest_revision = max(self.oldest_revision, self.kept_revision)\n",
         "        self.oldest_revision = max(self.oldest_revision, self.kept_revision - 1)\n",
     ),
+    bug(
+        "C11d",
+        "a slow watcher misses the last revision that has left the history",
+        "web/watch_hub",
+        "store.kept_revision > watcher.position:",
+        "store.kept_revision > watcher.position + 1:",
+        unseen=_NO_CLIENT,
+    ),
 )

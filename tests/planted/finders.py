@@ -30,9 +30,17 @@ TESTS = {
     "etcd": ("etcd",),
     "net": ("net", "peers"),
     "auth": ("auth",),
-    "web": ("web/test_permissions.py", "web/test_guard.py", "web/test_guard_hosts.py", "web/test_dashboard.py"),
+    "web": (
+        "etcd/test_users_without_leader.py",
+        "web/test_watch_hub.py",
+        "web/test_permissions.py",
+        "web/test_guard.py",
+        "web/test_guard_hosts.py",
+        "web/test_dashboard.py",
+    ),
     "client": ("client/test_credentials.py", "cli/test_users.py"),
     "server": (
+        "server/test_security.py",
         "simulation/test_lease_expiry.py",
         "server/test_bootstrap.py",
         "server/test_server_service.py",

@@ -60,6 +60,19 @@ class DeliveryTests(HubTestCase):
         self.watched.settle()
         self.assertEqual([(2, ["b=1"]), (3, ["c=1"]), (4, ["d=1"])], told(stream.data))
 
+    def test_a_slow_watcher_does_not_skip_a_single_revision(self) -> None:
+        """The history ends exactly one revision after its position, or at it."""
+        for kept_revision, changes in ((2, []), (1, [(2, ["b=1"]), (3, ["c=1"])])):
+            self.watched = Watched(store(put("a"), put("b"), put("c"), remembers_count=3))
+            stream = self.watched.watch(since=1, room_bytes=1)
+            self.watched.change(*(put("d") for _ in range(kept_revision)))
+            self.watched.settle()
+            self.assertEqual(kept_revision, self.watched.store.kept_revision)
+            stream.room_bytes = None
+            stream.read()
+            self.watched.settle()
+            self.assertEqual((changes, not changes), (told(stream.data)[:2], stream.ended_with is not None))
+
     def test_sends_only_matching_keys(self) -> None:
         """One key is no prefix, and a prefix is not its neighbour."""
         key, prefix, some = (self.watched.watch(view) for view in (A_KEY, PREFIX, WatchFilter(b"b", b"c")))
