@@ -99,9 +99,17 @@ class ProposalDropped(RequestFailed):
 
 
 class DiskFull(ProposalDropped):
-    """The proposal was dropped because the leader's disk is full. Retry when space has been freed."""
+    """The proposal was dropped because too many disks are full. Retry when space has been freed."""
 
     code = "disk_full"
+    status = 507
+    temporary = False
+
+
+class QuotaExceeded(ProposalDropped):
+    """The proposal was dropped because it would make a full store grow. Retry when keys have been deleted."""
+
+    code = "quota_exceeded"
     status = 507
     temporary = False
 

@@ -8,6 +8,10 @@ tests:
       - {series: 'hraft_raft_has_leader{job="hraft", cluster="good", instance="g0"}', values: 1x30}
       - {series: 'hraft_alarm{job="hraft", cluster="good", instance="g0", kind="state_differs"}', values: 0x30}
       - {series: 'hraft_raft_leader_changes_total{job="hraft", cluster="good", instance="g0"}', values: 1x30}
+      - {series: 'hraft_store_size_bytes{job="hraft", cluster="good", instance="g0"}', values: 79x30}
+      - {series: 'hraft_store_quota_bytes{job="hraft", cluster="good", instance="g0"}', values: 100x30}
+      - {series: 'hraft_store_size_bytes{job="hraft", cluster="bad", instance="b0"}', values: 80x30}
+      - {series: 'hraft_store_quota_bytes{job="hraft", cluster="bad", instance="b0"}', values: 100x30}
       # One of two nodes is down, and the other one has a leader.
       - {series: 'up{job="hraft", cluster="degraded", instance="d0"}', values: 0x30}
       - {series: 'up{job="hraft", cluster="degraded", instance="d1"}', values: 1x30}
@@ -20,6 +24,11 @@ tests:
       # No node responds.
       - {series: 'up{job="hraft", cluster="down", instance="x0"}', values: 0x30}
     alert_rule_test:
+      - eval_time: 20m
+        alertname: HraftStoreFillsUp
+        exp_alerts:
+          - exp_labels: {cluster: bad, instance: b0, job: hraft, severity: warning}
+            exp_annotations: {summary: "cluster bad: the store uses 80 % or more of the quota of b0", runbook: docs/errors.md#hraftstorefillsup}
       - eval_time: 20m
         alertname: HraftNoLeader
         exp_alerts:

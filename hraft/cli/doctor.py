@@ -65,16 +65,11 @@ def worst(findings: Iterable[Finding]) -> Level:
 
 
 #: A metric without labels, or with the use of a certificate. The others are not needed here.
-_METRIC = re.compile(r'^(\w+(?:\{use="\w+"\})?) (\S+)$', re.MULTILINE)
+_METRIC = re.compile(r'^(\w+(?:\{use="\w+"\})?) (-?[0-9]+(?:\.[0-9]+)?(?:e[+-][0-9]+)?)$', re.MULTILINE)
 #: The uses of a node's certificates -> the metric with the time when the certificate expires.
 _CERTIFICATES: Final = {
     "HTTPS": 'hraft_certificate_expires_timestamp_seconds{use="HTTPS"}',
     "connections between nodes": 'hraft_certificate_expires_timestamp_seconds{use="peers"}',
-}
-_WANTED: Final = {
-    *_CERTIFICATES.values(),
-    *("hraft_disk_free_bytes", "hraft_disk_reserve_bytes", "hraft_disk_errors_total"),
-    *("process_max_fds", "process_open_fds", "hraft_clock_jumps_total"),
 }
 
 
@@ -160,7 +155,7 @@ async def _metrics(client: Client, url: str, wall: Callable[[], float]) -> tuple
         return {}, None
     middle = (began_at + wall()) / 2
     text = answer.body.decode("utf-8", "replace")
-    found = {name: float(value) for name, value in _METRIC.findall(text) if name in _WANTED}
+    found = {name: float(value) for name, value in _METRIC.findall(text)}
     return found, _ahead(answer.headers.get("date", ""), middle)
 
 
@@ -392,6 +387,8 @@ LOW_DISK_BYTES: Final = 10 * DISK_RESERVE_BYTES
 CLOCK_SECONDS: Final = 3.0
 _RENEW: Final = "renew it and replace the files of --cert and --key; no restart is needed: docs/security.md#renewal"
 _OPEN_SHARE: Final = 0.8
+#: The share of the quota from which the alert HraftStoreFillsUp fires, too.
+_QUOTA_SHARE: Final = 0.8
 
 
 def findings_of_machines(looks: Sequence[Look], has_login: bool, wall: Callable[[], float]) -> list[Finding]:
@@ -402,7 +399,7 @@ def findings_of_machines(looks: Sequence[Look], has_login: bool, wall: Callable[
     found: list[Finding] = []
     for look in looks:
         if look.status:
-            for part in (_disk(look), _open_files(look), _clock(look), _certificates(look, wall())):
+            for part in (_disk(look), _quota(look), _open_files(look), _clock(look), _certificates(look, wall())):
                 found += part
     return [*found, *_way(looks, has_login)]
 
@@ -425,6 +422,19 @@ def _disk(look: Look) -> Iterator[Finding]:
     if errors_count:
         seen = f"{errors_count:.0f} disk errors since the node was started"
         yield Finding(Level.WARNING, "disk", look.name, seen, "see docs/errors.md#hraftdiskerrors")
+
+
+def _quota(look: Look) -> Iterator[Finding]:
+    size_bytes, quota_bytes = look.metrics.get("hraft_store_size_bytes"), look.metrics.get("hraft_store_quota_bytes")
+    if size_bytes is None or not quota_bytes:
+        return
+    percent = 100 * size_bytes // quota_bytes
+    seen = f"the store uses {mebibytes(size_bytes)} of its quota of {mebibytes(quota_bytes)} ({percent:.0f} %)"
+    if size_bytes < _QUOTA_SHARE * quota_bytes:
+        yield Finding(Level.OK, "quota", look.name, seen)
+    else:
+        level = Level.WARNING if size_bytes < quota_bytes else Level.PROBLEM
+        yield Finding(level, "quota", look.name, seen, "delete keys, or raise the quota: docs/errors.md#quota_exceeded")
 
 
 def _open_files(look: Look) -> Iterator[Finding]:

@@ -90,6 +90,10 @@ class Sessions:
                     response = await self._caller.call(keyed, deadline)
                 finally:
                     self._done(session, serial)
+                if response.status == 507 and response.had_unknown_outcome:
+                    # A full cluster rejects the retry before the session could show whether the write was done.
+                    call, detail = f"{request.method} {request.path}", problem_document(response).get("detail")
+                    raise OutcomeUnknown(f"the outcome of {call} is unknown: its retry was rejected: {detail}")
                 if response.status not in (409, 421) or problem_document(response).get("code") not in _EXPIRED:
                     return response
                 with self._guard:

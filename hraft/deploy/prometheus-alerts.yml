@@ -36,6 +36,12 @@ groups:
         annotations:
           summary: "cluster {{ $labels.cluster }}: {{ $labels.instance }} has less free disk space than --disk-reserve-mib"
           runbook: docs/errors.md#disk_full
+      - alert: HraftQuotaExceeded
+        expr: hraft_alarm{kind="quota_exceeded"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "cluster {{ $labels.cluster }}: the store has reached the quota of {{ $labels.instance }}"
+          runbook: docs/errors.md#quota_exceeded
       - alert: HraftUsersOutdated
         expr: hraft_alarm{kind="users_outdated"} > 0
         labels: {severity: critical}
@@ -80,6 +86,13 @@ groups:
         annotations:
           summary: "cluster {{ $labels.cluster }}: the disk of {{ $labels.instance }} will be full within four hours"
           runbook: docs/errors.md#hraftdiskfillsup
+      - alert: HraftStoreFillsUp
+        expr: hraft_store_size_bytes / hraft_store_quota_bytes >= 0.8
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "cluster {{ $labels.cluster }}: the store uses 80 % or more of the quota of {{ $labels.instance }}"
+          runbook: docs/errors.md#hraftstorefillsup
       - alert: HraftDiskErrors
         expr: increase(hraft_disk_errors_total[10m]) > 0
         labels: {severity: critical}

@@ -94,7 +94,17 @@ from hraft.kv.store import KeyValueStore
 from hraft.member_names import name_of
 from hraft.net.addresses import url_of
 from hraft.node import NodeService
-from hraft.node.health import BACKUP_FAILED, DATA_LOST, DISK_FULL, STATE_DIFFERS, USERS_MISSING, USERS_OUTDATED, Alarm, AlarmKind
+from hraft.node.health import (
+    BACKUP_FAILED,
+    DATA_LOST,
+    DISK_FULL,
+    QUOTA_EXCEEDED,
+    STATE_DIFFERS,
+    USERS_MISSING,
+    USERS_OUTDATED,
+    Alarm,
+    AlarmKind,
+)
 from hraft.peers.interface import MemberChange
 from hraft.web.bodies import STEP_RECORDS_COUNT
 from hraft.web.leases import LeaseClock
@@ -114,6 +124,7 @@ _SORTED_KEYS_COUNT = 1_000
 #: Alarms by their kind in hraft. Those with None are not listed, because clients of etcd avoid a node that lists any alarm.
 ALARM_TYPES: Final[dict[AlarmKind, AlarmType | None]] = {
     DISK_FULL: AlarmType.NOSPACE,
+    QUOTA_EXCEEDED: AlarmType.NOSPACE,
     STATE_DIFFERS: AlarmType.CORRUPT,
     USERS_OUTDATED: None,
     USERS_MISSING: None,
@@ -181,7 +192,7 @@ def error_of(error: BaseException) -> EtcdError | None:
         return EtcdError(*_REFUSALS.get(error.code, (EXHAUSTED, f"etcdserver: {error}")))
     if isinstance(error, errors.CommandRefused):
         return EtcdError(INTERNAL, f"etcdserver: {error}")
-    if isinstance(error, errors.DiskFull | errors.StorageFull):
+    if isinstance(error, errors.DiskFull | errors.QuotaExceeded | errors.StorageFull):
         return EtcdError(EXHAUSTED, "etcdserver: mvcc: database space exceeded")
     if isinstance(error, errors.BadCommand):
         return EtcdError(INVALID, f"etcdserver: {error}")
@@ -455,7 +466,7 @@ class EtcdService:
 
     def status(self, message: None, request: Request) -> Plan[StatusResponse]:
         """Return the status of this node."""
-        status, size_bytes = self._node.status(), self.store.history_bytes + 1
+        status, size_bytes = self._node.status(), self.store.size_bytes + 1
         leader = 0 if self._node.leader_id is None else number_of(self._node.leader_id)
         indexes = status.commit_index, status.term, status.applied_index
         problems = [f"memberID:{alarm.member_id} alarm:{alarm.alarm.name} " for alarm in _listed(self._node.alarms.active)]
@@ -495,7 +506,8 @@ class EtcdService:
         if leader_id is None or self._node.removal is not None:
             return "RAFT NO LEADER"
         own, leader = number_of(self._node.node_id), number_of(leader_id)
-        for each in _listed(self._node.alarms.active):
+        # All nodes reach the quota together. If a load balancer avoided them, no client could delete keys.
+        for each in _listed(alarm for alarm in self._node.alarms.active if alarm.kind != QUOTA_EXCEEDED):
             # Only the disk of the leader matters to the writes of clients of other nodes.
             is_affected = each.member_id == own or (each.member_id == leader and each.alarm is AlarmType.NOSPACE)
             if is_affected and each.alarm.name not in excluded:

@@ -2,40 +2,117 @@
 
 A write is committed by a majority. If one voter of it is full, that voter loses the reserve that it needs for deletes. A voter
 has room unless there is evidence to the contrary, so a new leader accepts writes before the first reports have arrived.
+
+Members report full disks, and send their quota in the handshake. The size of the state is the same on all, so the leader needs no
+report of that. Only the leader decides, before it proposes: nodes with different quotas still apply the same entries.
 """
 
 from __future__ import annotations
 
-from hraft.errors import DiskFull
+import sys
+from collections import deque
+
+from hraft.errors import DiskFull, ProposalDropped, QuotaExceeded
 from hraft.member_names import name_of
 from hraft.node.environment import Environment
-from hraft.node.health import DISK_FULL, Alarms
+from hraft.node.health import ADVICE, DISK_FULL, QUOTA_EXCEEDED, Alarm, Alarms
+from hraft.node.state_machine import Applier
 from hraft.raft.node import RaftNode
+from hraft.raft.types import size_of
 
 #: A voter that has not responded for this time, and for an election timeout, cannot replace a full one.
 SILENT_SECONDS = 2.0
+#: The alarm of the quota lasts this much longer, so that a store at its quota does not raise a new one after each delete.
+QUOTA_ALARM_SECONDS = 3.0
+
+_MIB = 1024 * 1024
 
 
 class Capacity:
-    """(leader) Rejects commands that need more room than a majority has. Call `update` with each tick and after an election."""
+    """Raises the alarm of this node's quota. On the leader, rejects commands that need more room than a majority has."""
 
-    def __init__(self, environment: Environment, node: RaftNode, alarms: Alarms) -> None:
+    def __init__(self, environment: Environment, node: RaftNode, applier: Applier, alarms: Alarms) -> None:
         timing = environment.timing
         self._node_id = environment.node_id
         self._precautions = environment.precautions
         self._silent_ticks = max(timing.election_timeout_ticks, SILENT_SECONDS / timing.tick_seconds)
+        self._clock = environment.clock
+        self._transport = environment.transport
+        self._quota = environment.precautions.quota
         self._node = node
+        self._applier = applier
         self._alarms = alarms
         #: Why no majority has room on its disks, or an empty string.
         self.disks_reason = ""
+        #: The size of the state up to which a majority has room.
+        self._majority_quota_bytes = sys.maxsize
+        #: The index and the greatest possible growth of each entry that may not be applied yet, and the sum of these.
+        self._pending: deque[tuple[int, int]] = deque()
+        self._pending_bytes = 0
+        self._alarm_until_seconds = 0.0
+
+    def tick(self) -> None:
+        """Follow the size of the state, and the room of the voters."""
+        self.update()
+        if self._quota is None:
+            return
+        size_bytes, now = self._quota.size_bytes(self._applier.state_machine), self._clock.seconds()
+        if size_bytes >= self._quota.limit_bytes:
+            self._alarm_until_seconds = now + QUOTA_ALARM_SECONDS
+            name, quota_mib = name_of(self._node_id), self._quota.limit_bytes / _MIB
+            detail = f"the store has {size_bytes / _MIB:.1f} MiB, and the quota of {name} is {quota_mib:g} MiB"
+            self._alarms.activate(Alarm(QUOTA_EXCEEDED, (name,), detail))
+        elif now >= self._alarm_until_seconds:
+            self._alarms.clear(QUOTA_EXCEEDED)
+
+    def leadership_changed(self) -> None:
+        """Count the entries that a new leader has not applied yet. After a restart, these may be most of the state."""
+        self.update()
+        self._pending.clear()
+        self._pending_bytes = 0
+        state = self._node.state
+        if state.leadership is not None and self._quota is not None:
+            first_index = max(self._applier.applied_id.index + 1, state.log.first_index)
+            entries = state.log.between(first_index, state.log.last_index)
+            self._pending_bytes = sum(self._quota.most_growth_bytes(entry.line) for entry in entries)
+            self._pending.append((state.log.last_index, self._pending_bytes))
 
     def update(self) -> None:
         """Find out how much room the voters have."""
         self.disks_reason = ""
-        if self._node.state.leadership is not None and self._alarms.active:
-            self.disks_reason = self._full_disks(self._responding_voters())
+        if self._node.state.leadership is None or (self._quota is None and not self._alarms.active):
+            return
+        responding = self._responding_voters()
+        self.disks_reason = self._full_disks(responding)
+        quotas = sorted(map(self._quota_bytes_of, responding), reverse=True)
+        self._majority_quota_bytes = min(quotas[: self._majority_count], default=sys.maxsize)
 
-    def check(self, command: bytes) -> None:
+    def check_quota(self, command: bytes) -> None:
+        """Raise QuotaExceeded if a command may make a full state grow, or ProposalDropped if pending writes may fill it."""
+        quota, pending = self._quota, self._pending
+        if quota is None:
+            return
+        while pending and pending[0][0] <= self._applier.applied_id.index:
+            self._pending_bytes -= pending.popleft()[1]
+        state_machine, quota_bytes = self._applier.state_machine, self._majority_quota_bytes
+        size_bytes = quota.size_bytes(state_machine)
+        if size_bytes + self._pending_bytes < quota_bytes or not quota.may_grow(state_machine, command):
+            return
+        if size_bytes < quota_bytes:
+            raise ProposalDropped("the writes in progress may fill the store up to its quota; try again later")
+        raise QuotaExceeded(
+            f"the store is full: it has {size_bytes / _MIB:.1f} MiB, and its quota is {quota_bytes / _MIB:g} MiB; new keys and "
+            f"longer values are rejected; {ADVICE[QUOTA_EXCEEDED]}"
+        )
+
+    def proposed(self, index: int, command: bytes) -> None:
+        """Count a command until it is applied."""
+        if self._quota is not None:
+            growth_bytes = self._quota.most_growth_bytes(command)
+            self._pending.append((index, growth_bytes))
+            self._pending_bytes += growth_bytes
+
+    def check_disks(self, command: bytes) -> None:
         """Raise DiskFull unless there is room for a command."""
         own = self._alarms.get(DISK_FULL)  # Until another voter leads.
         reason = self.disks_reason or (own and own.detail)
@@ -54,6 +131,12 @@ class Capacity:
         }
         return [voter for voter in self._node.configuration.voters if voter not in lost]
 
+    def _quota_bytes_of(self, voter: str) -> int:
+        if voter == self._node_id:
+            return sys.maxsize if self._quota is None else self._quota.limit_bytes
+        identity = self._transport.identity_of(voter)
+        return sys.maxsize if identity is None or identity.quota_bytes is None else identity.quota_bytes
+
     def _full_disks(self, responding: list[str]) -> str:
         """Return why too few of these voters have room, or an empty string."""
         reasons = [
@@ -66,3 +149,34 @@ class Capacity:
             return ""
         silent = [f"{name_of(voter)} does not respond" for voter in self._node.configuration.voters if voter not in responding]
         return "; ".join([*silent, *reasons])
+
+
+class LogGrowth:
+    """Measures how much the log grows in memory while a snapshot is written or loaded, which is when nothing can shorten it.
+
+    While `is_too_fast`, a leader drops writes, and a follower delays its saves, so that its leader sends no more entries.
+    """
+
+    def __init__(self, environment: Environment, node: RaftNode, applier: Applier) -> None:
+        self._limit_bytes = environment.precautions.log_growth_bytes
+        self._state = node.state
+        self._applier = applier
+        #: The last entry of the snapshot in progress, or None; the last entry that is counted; the size of those counted.
+        self._snapshot_index: int | None = None
+        self._counted_index = 0
+        self._grown_bytes = 0
+        self.is_too_fast = False
+
+    def tick(self) -> None:
+        """Count the new entries. Each snapshot begins a new count, also the repetition of one that has failed."""
+        if self._limit_bytes is None:
+            return
+        applier, log = self._applier, self._state.log
+        taken_index = applier.applied_id.index - applier.entries_since_snapshot_count
+        snapshot_index = taken_index if applier.is_loading or taken_index > self._state.snapshot_index else None
+        if snapshot_index is None or snapshot_index != self._snapshot_index:
+            self._snapshot_index, self._grown_bytes = snapshot_index, 0
+        else:
+            self._grown_bytes += size_of(log.between(max(self._counted_index + 1, log.first_index), log.last_index))
+        self._counted_index = log.last_index
+        self.is_too_fast = self._grown_bytes >= self._limit_bytes

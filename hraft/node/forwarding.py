@@ -95,10 +95,10 @@ class Forwarder:
         number = self._last_number = self._last_number + 1
         self._unanswered[number] = self._node.current_term, response
 
-        def failed(failure: Failure) -> NoReturn:
+        def failed(failure: Failure) -> Failure:
             if self._unanswered.pop(number, None) is None:
                 raise OutcomeUnknown("the leader was replaced before it responded")
-            failure.raiseException()
+            return failure
 
         def succeeded(result: _Response) -> _Response:
             del self._unanswered[number]
@@ -125,10 +125,10 @@ class Forwarder:
             ) from error
 
 
-def _not_asked(failure: Failure) -> NoReturn:
+def _not_asked(failure: Failure) -> Failure:
     if failure.check(PeerUnreachable):
         raise ProposalDropped(f"the leader cannot be reached: {failure.value}")
-    failure.raiseException()
+    return failure
 
 
 def _not_joined(failure: Failure) -> NoReturn:

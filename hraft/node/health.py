@@ -25,8 +25,11 @@ DISK_LOOK_SECONDS = 1.0
 READY_AGE_SECONDS = 10.0
 
 #: tests/test_alarms.py tries every request under each kind, and checks that each table of kinds is complete.
-AlarmKind: TypeAlias = Literal["disk_full", "state_differs", "users_outdated", "users_missing", "data_lost", "backup_failed"]
+AlarmKind: TypeAlias = Literal[
+    "disk_full", "quota_exceeded", "state_differs", "users_outdated", "users_missing", "data_lost", "backup_failed"
+]
 DISK_FULL: Final = "disk_full"
+QUOTA_EXCEEDED: Final = "quota_exceeded"
 STATE_DIFFERS: Final = "state_differs"
 USERS_OUTDATED: Final = "users_outdated"
 USERS_MISSING: Final = "users_missing"
@@ -35,6 +38,7 @@ BACKUP_FAILED: Final = "backup_failed"
 #: What the operator should do about each kind. Each has an anchor of its name in docs/errors.md.
 ADVICE: Final[dict[AlarmKind, str]] = {
     DISK_FULL: "free disk space on this node; writes are accepted again automatically",
+    QUOTA_EXCEEDED: "delete keys, or restart the nodes one by one with more memory and a higher --quota-mib",
     STATE_DIFFERS: "stop these members, run `hraft members replace` for each, and start them with empty data directories",
     USERS_OUTDATED: "correct the user file; until then, removed users keep their access, and the node does not start again",
     USERS_MISSING: "restart these members with --auth, as the others",

@@ -14,6 +14,8 @@ from hraft.storage.files import DiskUse
 
 #: Size of the log entries that are kept before a snapshot, for followers that are slightly behind.
 KEPT_BYTES = 16 * 1024 * 1024
+#: Size of those that are kept in addition while a follower needs them to catch up.
+NEEDED_BYTES = 256 * 1024 * 1024
 
 
 class StateMachine(Protocol):
@@ -89,6 +91,17 @@ class SnapshotPolicy(msgspec.Struct, frozen=True):
     chunk_bytes: int = SNAPSHOT_CHUNK_BYTES
 
 
+class Quota(msgspec.Struct, frozen=True):
+    """The size of the state machine at which this node is full, and how to measure it. See `hraft.node.capacity`."""
+
+    limit_bytes: int
+    size_bytes: Callable[[Any], int]
+    #: Return an upper bound for the growth by a command. This is called for each one.
+    most_growth_bytes: Callable[[bytes], int]
+    #: Return whether a command may make this state machine larger.
+    may_grow: Callable[[Any, bytes], bool]
+
+
 class Precautions(msgspec.Struct, frozen=True):
     """The background checks of a node. All are off by default.
 
@@ -103,3 +116,7 @@ class Precautions(msgspec.Struct, frozen=True):
     disk_use: Callable[[], DiskUse] | None = None
     frees_room: Callable[[bytes], bool] = lambda command: False
     reap_after_seconds: float | None = None
+    quota: Quota | None = None
+    needed_log_bytes: int = NEEDED_BYTES
+    #: Writes wait when the log has grown by this much while a snapshot is written or loaded.
+    log_growth_bytes: int | None = None

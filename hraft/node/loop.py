@@ -202,8 +202,13 @@ class LogWriter:
         saved: Callable[[Save], None],
         set_disk_full: Callable[[str | None], None],
         events: EventLog,
+        must_wait: Callable[[], bool] = lambda: False,
     ) -> None:
-        """Call `saved` after each save, and `set_disk_full` with a reason while the disk is full, then with None."""
+        """Call `saved` after each save, and `set_disk_full` with a reason while the disk is full, then with None.
+
+        Saves of entries are delayed while `must_wait` returns true, as if the disk were slow.
+        """
+        self._must_wait = must_wait
         self._environment = environment
         self._clock = environment.clock
         self._saved = saved
@@ -236,6 +241,9 @@ class LogWriter:
     def _write(self) -> None:
         self._retry = None
         assert self.in_flight is not None
+        if self.in_flight.entries and self._must_wait():
+            self._retry = self._clock.callLater(self._environment.timing.tick_seconds, self._write)
+            return
         # A small save means few clients, so the reactor thread can wait for it. A large one means many clients.
         is_small = len(self.in_flight.entries) <= SMALL_SAVE_ENTRIES_COUNT
         run = self._environment.save_in_writer if is_small else self._environment.run_in_writer

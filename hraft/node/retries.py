@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any, Final, NoReturn, TypeVar
 
 import msgspec
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, fail
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
@@ -22,6 +22,7 @@ from hraft.errors import (
     OutcomeUnknown,
     PeerUnreachable,
     ProposalDropped,
+    QuotaExceeded,
     ReadFailed,
 )
 from hraft.node.environment import Conditions, Environment
@@ -35,7 +36,7 @@ WAITING_REQUESTS_COUNT = 4096
 
 _NOT_EXECUTED: Final = (NotLeader, ProposalDropped, ReadFailed, PeerUnreachable)
 #: Errors that another attempt on this node would not change.
-_FINAL: Final = (DiskFull, NodeRemoved)
+_FINAL: Final = (DiskFull, QuotaExceeded, NodeRemoved)
 
 _T = TypeVar("_T")
 
@@ -80,12 +81,12 @@ class Retries:
     def again(
         self, failure: Failure, deadline: float, late: type[HraftError], attempt: Callable[..., Deferred[_T]], *arguments: Any
     ) -> Deferred[_T]:
-        """Repeat a failed request until the deadline, or raise its error if a repetition is not safe or would not help.
+        """Repeat a failed request until the deadline, or pass on its error if a repetition is not safe or would not help.
 
         An attempt that is still in progress at the deadline fails with `late`.
         """
         if not failure.check(*_NOT_EXECUTED) or failure.check(*_FINAL) or len(self._waiting) >= WAITING_REQUESTS_COUNT:
-            failure.raiseException()
+            return fail(failure)  # Raising it would put this frame, and the command, into a reference cycle.
         assert isinstance(failure.value, HraftError)
         return Deferred.fromCoroutine(self._repeat(failure.value, deadline, late, lambda: attempt(*arguments)))
 
@@ -103,7 +104,7 @@ class Retries:
             except _FINAL:
                 raise
             except _NOT_EXECUTED as repeated:
-                error = repeated
+                error = repeated.with_traceback(None)
             await self._next_leader(deadline)
 
     def _next_leader(self, deadline: float) -> Deferred[None]:
@@ -179,7 +180,7 @@ class LostCommands:
             or self._conditions.is_stopped()
             or len(self._lost) >= WAITING_REQUESTS_COUNT
         ):
-            failure.raiseException()
+            return fail(failure)
         assert isinstance(failure.value, OutcomeUnknown)
         if was_leader:
             deadline = min(deadline, self._clock.seconds() + 2 * self._round_seconds)

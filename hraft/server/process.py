@@ -40,7 +40,7 @@ _SELECT_FILES_COUNT = 1024
 _YOUNG_OBJECTS_COUNT = 10_000
 #: Options of glibc's mallopt(3). Larger blocks than _OWN_PAGES_BYTES get their own pages, which return to the system when freed.
 #: Up to _FREE_BYTES may stay free at the end of the heap.
-_TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3
+_TRIM_THRESHOLD, _MMAP_THRESHOLD, _ARENA_MAX = -1, -3, -8
 _OWN_PAGES_BYTES, _FREE_BYTES = 128 * 1024, 4 * 1024 * 1024
 #: How long an ending process waits for its last log lines. A busy machine needs time to start a thread.
 LAST_WORDS_SECONDS = 5.0
@@ -112,13 +112,15 @@ def return_memory() -> None:
     """Make glibc return the memory of large messages and entries to the system when they are freed.
 
     By default, glibc raises its threshold for separate pages when a large block is freed. Later blocks of that size go onto the
-    heap, which becomes fragmented.
+    heap, which becomes fragmented. And each thread gets its own heap, which takes 64 MiB of the address space, and whose free
+    memory the others cannot use.
     """
     if sys.platform.startswith("linux"):
         set_option = getattr(ctypes.CDLL(None), "mallopt", None)
         if set_option is not None:
             set_option(_MMAP_THRESHOLD, _OWN_PAGES_BYTES)
             set_option(_TRIM_THRESHOLD, _FREE_BYTES)
+            set_option(_ARENA_MAX, 1)
 
 
 def end_at_once(reason: str, finish_log: Callable[[float], object] = lambda _: None, status: int = 1) -> NoReturn:

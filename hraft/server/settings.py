@@ -57,3 +57,5 @@ class NodeSettings(msgspec.Struct, frozen=True):
     backup_interval_seconds: float = 3600.0
     #: The number of scheduled backups that are kept.
     backups_kept_count: int = 24
+    #: The size at which the store is full; None derives it from the memory that the process may use.
+    quota_bytes: int | None = None

@@ -317,6 +317,8 @@ METRICS: Final = (
     _peer("hraft_peer_queued_bytes", "gauge", "Bytes waiting to be sent to the peer", _queued_bytes),
     # The store.
     _store("hraft_store_keys", "Keys", lambda store: store.count()),
+    _store("hraft_store_size_bytes", "Size of keys and values, as the quota counts it", lambda store: store.size_bytes),
+    _gauge("hraft_store_quota_bytes", "Size at which the store of this node is full", lambda s: s.counts.quota_bytes),
     _store("hraft_store_revision", "Revision of the store, which each change increments", lambda store: store.revision),
     _store("hraft_store_leases", "Active leases", lambda store: store.leases_count),
     _store("hraft_store_sessions", "Client sessions, for exactly-once writes", lambda store: store.sessions_count),

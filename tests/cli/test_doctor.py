@@ -205,6 +205,12 @@ class MachineTests(TestCase):
         self.assertEqual([(Level.PROBLEM, "disk", "n1")], self.found(metrics={"hraft_disk_free_bytes": 60e6}))
         self.assertEqual([(Level.WARNING, "disk", "n1")], self.found(metrics={"hraft_disk_errors_total": 1.0}))
 
+    def test_a_store_that_fills_up_is_reported(self) -> None:
+        """From 80 % of the quota on."""
+        for size, levels in ((79e6, []), (80e6, [Level.WARNING]), (100e6, [Level.PROBLEM])):
+            found = self.found(metrics={"hraft_store_size_bytes": size, "hraft_store_quota_bytes": 100e6})
+            self.assertEqual([(level, "quota", "n1") for level in levels], found)
+
     def test_a_low_limit_of_open_files_is_reported(self) -> None:
         """Too low a limit, and one that is nearly reached."""
         self.assertEqual([(Level.WARNING, "open files", "n1")], self.found(metrics={"process_max_fds": 1024.0}))

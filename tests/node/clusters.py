@@ -17,7 +17,7 @@ from hraft.kv.results import decode_result, encode_result
 from hraft.kv.store import KeyValueStore
 from hraft.node import NodeService
 from hraft.node.environment import Environment
-from hraft.node.interface import SnapshotPolicy, Timing
+from hraft.node.interface import Precautions, SnapshotPolicy, Timing
 from hraft.peers.interface import ChunkEnvelope, PeerIdentity
 from hraft.raft.types import Envelope, Role
 from hraft.simulation.network import Faults, Network, SimulatedTransport
@@ -92,7 +92,9 @@ class Member:
 
     def start(self, **options: Any) -> NodeService:
         clock = self.cluster.clock
-        identity = PeerIdentity(CLUSTER_ID, self.node_id, f"{self.node_id}:11000", feature_level=self.feature_level)
+        quota = {**self.options, **options}.get("precautions", Precautions()).quota
+        told = {"feature_level": self.feature_level, "quota_bytes": quota and quota.limit_bytes}
+        identity = PeerIdentity(CLUSTER_ID, self.node_id, f"{self.node_id}:11000", **told)
         self.transport = self.cluster.network.transport(identity, self.address)
         self.writer, self.background, self.transfers = (SimulatedThread(clock) for _ in range(3))
         settings: dict[str, Any] = {

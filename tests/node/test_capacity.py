@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from operator import attrgetter
+
 import msgspec
 import pytest
-from clusters import Cluster, delete_command, set_command
+from clusters import Cluster, Outcome, delete_command, set_command
+from cycles import kept_by_cycles
 
-from hraft.errors import DiskFull
+from hraft.errors import DiskFull, ProposalDropped, QuotaExceeded
 from hraft.kv.commands import frees_room
-from hraft.node.health import DISK_FULL
-from hraft.node.interface import Precautions
+from hraft.kv.growth import may_grow, most_growth_bytes
+from hraft.node.health import DISK_FULL, QUOTA_EXCEEDED
+from hraft.node.interface import Precautions, Quota, SnapshotPolicy
 from hraft.peers.interface import MemberChange, ShareView
 from hraft.storage.files import DiskUse
 
@@ -126,3 +130,152 @@ def test_reports_of_other_releases(alarms):
     leader._request("node1", ShareView(""))
     cluster.run(0.1)
     assert errors_of(cluster) == ACCEPTED
+
+
+# --- the quota -----------------------------------------------------------------------------------
+
+#: With its key, it adds a little more than 10,000 bytes to the size.
+VALUE = "x" * 9_750
+
+
+def with_quota(values_count):
+    """The precautions of a node that is full with so many values. None is a node of a release without a quota."""
+    return Precautions(quota=values_count and Quota(values_count * 10_000, attrgetter("size_bytes"), most_growth_bytes, may_grow))
+
+
+class Quotas(Cluster):
+    """A voter for each quota. node0 leads."""
+
+    def __init__(self, *values_counts):
+        super().__init__()
+        self.values_counts = values_counts
+        self.bootstrap(len(values_counts))
+
+    def member(self, node_id):
+        return super().member(node_id, precautions=with_quota(self.values_counts[int(node_id[-1])]))
+
+    def fill(self):
+        """Write new keys until one is rejected, but at most 50. Return the number of all keys."""
+        store = self.the_leader().service.state_machine
+        while store.count() < 50 and self.write(f"k{store.count()}", VALUE).error is None:
+            pass
+        return store.count()
+
+    def own_alarms(self):
+        return [[alarm.kind for alarm in member.service.alarms.own] for member in self.running()]
+
+
+def test_a_full_store_accepts_what_does_not_make_it_grow():
+    """At every node. The nodes stay ready, and after a delete the alarm ends by itself."""
+    cluster = Quotas(5, 5, 5)
+    assert cluster.fill() == 5
+    assert {QuotaExceeded} == errors_of(cluster) == errors_of(cluster, set_command("k0", VALUE + "x"))
+    assert errors_of(cluster, set_command("k0", VALUE)) == ACCEPTED
+    cluster.run(10.0)
+    assert [[QUOTA_EXCEEDED]] * 3 == cluster.own_alarms()
+    assert all(check.is_ok for member in cluster.running() for check in member.service.readiness())
+    assert ACCEPTED == errors_of(cluster, delete_command("k0")) == errors_of(cluster)
+    assert [[QUOTA_EXCEEDED]] * 3 == cluster.own_alarms(), "not a new alarm for each key"
+    cluster.run(5.0)
+    assert [()] * 3 == [member.service.alarms.active for member in cluster.running()]
+
+
+@pytest.mark.parametrize(
+    ("quotas", "keys_count"), [((5, 10, 20), 10), ((20, 5, 5), 5), ((5, 20, 20), 20), ((5, 5, None), 5), ((5, None, None), 50)]
+)
+def test_the_quota_of_the_majority_counts(quotas, keys_count):
+    """Not that of the leader. All members apply the same writes, whatever their quota."""
+    cluster = Quotas(*quotas)
+    assert keys_count == cluster.fill()
+    cluster.settle()
+    assert len(cluster.states()) == 1
+
+
+def test_the_quota_of_a_voter_that_is_down_does_not_count():
+    """Each write would need the memory of the small one. Starting the other one is a way out."""
+    cluster = Quotas(20, 5, 20)
+    cluster.members["node2"].crash()
+    cluster.run(3.0)
+    assert cluster.fill() == 5
+    cluster.members["node2"].start()
+    cluster.run(1.0)
+    assert cluster.fill() == 20
+
+
+def test_a_follower_of_an_earlier_release_gets_an_error_that_it_knows():
+    """It would report QuotaExceeded as an unknown outcome."""
+    cluster = Quotas(5, 5, None)
+    cluster.fill()
+    error = cluster.wait_for(cluster.members["node2"].service.submit(set_command("a", "1"))).error
+    assert (DiskFull, True) == (type(error), "quota" in str(error))
+
+
+def test_writes_in_progress_count():
+    """100 clients do not exceed the quota by more than one does, and all of them get a final answer."""
+    cluster = Quotas(5, 5, 5)
+    nodes = [member.service for member in cluster.running()]
+    outcomes = [Outcome(nodes[number % 3].submit(set_command(f"k{number}", VALUE))) for number in range(100)]
+    cluster.run_until(lambda: all(outcome.is_over for outcome in outcomes), "all answered")
+    assert 95 == sum(isinstance(outcome.error, QuotaExceeded) for outcome in outcomes)
+    assert 5 == nodes[0].state_machine.count()
+
+
+@pytest.mark.parametrize("asked", ["node0", "node1"])
+def test_a_rejected_write_is_released_at_once(asked):
+    """A program that repeats large writes would otherwise fill the memory between two garbage collections."""
+    cluster = Quotas(5, 5, 5)
+    cluster.fill()
+    node = cluster.members[asked].service
+    assert "large data" not in kept_by_cycles(lambda: cluster.wait_for(node.submit(set_command("a", VALUE * 2))))
+
+
+def test_a_new_leader_counts_the_entries_that_it_has_not_applied():
+    """Its store is smaller than that of the cluster until then."""
+    cluster = Quotas(5, 5, 5)
+    old = cluster.the_leader()
+    for number in range(5):
+        Outcome(old.service.propose(set_command(f"k{number}", VALUE)))
+    last_index = old.service.status().last.index
+    cluster.run_until(lambda: all(each.service.status().last.index == last_index for each in cluster.running()), "sent")
+    old.crash()
+    leader = cluster.elect(other_than=old).service
+    assert 0 == leader.state_machine.count()
+    assert isinstance(cluster.wait_for(leader.submit(set_command("a", VALUE))).error, QuotaExceeded)
+
+
+# --- the log in memory ---------------------------------------------------------------------------
+
+
+def slow_snapshots(*names):
+    """Return a cluster in which these nodes take a snapshot that hangs, and the outcomes of 30 writes meanwhile."""
+    precautions = Precautions(frees_room=frees_room, log_growth_bytes=100_000)
+    cluster = Cluster(snapshot_policy=SnapshotPolicy(log_bytes=50_000), precautions=precautions).bootstrap(3)
+    for name in names:
+        cluster.members[name].background.hang()
+    outcomes = []
+    for _ in range(30):
+        outcomes.append(Outcome(cluster.the_leader().service.propose(set_command("a", VALUE))))
+        cluster.run(0.05)
+    return cluster, outcomes
+
+
+def test_a_leader_drops_writes_that_outrun_its_snapshot():
+    """Deletes go on, and writes continue when the snapshot is written."""
+    cluster, outcomes = slow_snapshots("node0")
+    assert 15 <= sum(outcome.error is None for outcome in outcomes) <= 18
+    assert type(outcomes[-1].error) is ProposalDropped
+    assert errors_of(cluster, delete_command("a")) == ACCEPTED
+    cluster.members["node0"].background.resume()
+    assert errors_of(cluster) == ACCEPTED
+
+
+@pytest.mark.parametrize(("names", "is_waiting"), [(("node1",), False), (("node1", "node2"), True)])
+def test_followers_delay_writes_that_outrun_their_snapshots(names, is_waiting):
+    """One of them does not stop the cluster. No write fails, and the leader stays."""
+    cluster, outcomes = slow_snapshots(*names)
+    assert is_waiting != outcomes[-1].is_over
+    assert cluster.members["node1"].service.status().persisted_index < cluster.the_leader().service.status().last.index - 10
+    for name in names:
+        cluster.members[name].background.resume()
+    cluster.settle()
+    assert ({None}, "node0") == ({outcome.error for outcome in outcomes}, cluster.the_leader().node_id)

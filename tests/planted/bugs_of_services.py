@@ -378,8 +378,8 @@ PEERS = (
         "node/service",
         "            if runtime.node.role is not Role.LEADER:\n                raise NotLeader(runtime.node.known_leader_id)\n",
         "",
-        "return self._propose(runtime, request.command).addCallback",
-        "return runtime.forwarder.propose(request.command).addCallback",
+        "return self._propose(runtime, command).addCallback",
+        "return runtime.forwarder.propose(command).addCallback",
         unseen="only slower",
     ),
     bug(

@@ -7,6 +7,8 @@ import { SILENT_MS, hasLeader, isDown, isMember, listed, membersLine } from './s
 
 const EVENTS_COUNT = 200;
 const OLD_MS = 5000;
+// As in the alert HraftStoreFillsUp.
+const QUOTA_SHARE = 0.8;
 const KINDS = {
   election: ['⚑', 'Election'],
   members: ['☷', 'Members'],
@@ -84,6 +86,10 @@ export class Overview {
     byId('keys').hidden = !hasKeys;
     say(byId('keys-count'), hasKeys ? number(node.keys_count) : 'none');
     say(byId('revision'), hasKeys ? `revision ${number(node.revision)}` : 'the state belongs to an application');
+    const share = node.size_bytes / node.quota_bytes;
+    say(byId('store-size'), node.quota_bytes ? size(node.size_bytes) : '–');
+    say(byId('quota'), node.quota_bytes ? `${Math.floor(100 * share)} % of ${size(node.quota_bytes)} quota` : 'no quota');
+    byId('store-size').classList.toggle('trouble', share >= QUOTA_SHARE);
     const { disk } = node;
     say(byId('disk-free'), disk ? size(disk.free_bytes) : '–');
     say(byId('disk-used'), disk ? `${size(disk.log_bytes + disk.snapshots_bytes)} used by this node` : 'data is kept in memory');
