@@ -446,7 +446,8 @@ with lock:
 
 def test_objects_that_were_created_before_a_fork(endpoint: str) -> None:
     """A lock, an election and a watch at module level work in the workers of Celery, and of gunicorn with --preload."""
-    ended = subprocess.run([sys.executable, "-c", PRELOADED, endpoint], capture_output=True, text=True, check=False)
+    command = [sys.executable, "-W", "ignore:This process:DeprecationWarning", "-c", PRELOADED, endpoint]  # As in `test_fork`.
+    ended = subprocess.run(command, capture_output=True, text=True, check=False)
     assert (0, "") == (ended.returncode, ended.stderr)
 
 
