@@ -33,7 +33,7 @@ def grpc_errors() -> Iterator[None]:
         detail = cause.details() or ""
         if "requested lease not found" in detail:
             raise LeaseGone from error
-        raise Failed(detail if detail.startswith("etcdserver:") else cause.code().name, detail) from error
+        raise (Failed(detail) if detail.startswith("etcdserver:") else Failed(cause.code().name, detail)) from error
 
 
 class EtcdDriver(Driver):

@@ -8,9 +8,9 @@ import json
 import math
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 from benchmarks.endurance.checks import Violation
@@ -112,26 +112,41 @@ class Nodes:
 
     def read_all(self, node: Node, prefix: str) -> dict[str, Record]:
         """Return the keys with a prefix, which fit on one page. Raises Failed."""
-        return {pair["key"]: record_of(pair) for pair in json.loads(_get(node, f"/v1/kv?prefix={prefix}"))["kvs"]}
+        with _get(node, f"/v1/kv?prefix={prefix}") as response:
+            return {pair["key"]: record_of(pair) for pair in json.load(response)["kvs"]}
 
     def states(self) -> dict[str, tuple[int, str]]:
-        """Return the index and the hash of each node's whole state, from a backup. Raises Failed."""
+        """Return the index and the hash of each node's whole state. Raises Failed."""
+
+        def state(node: Node) -> tuple[int, str]:
+            with _get(node, "/v1/snapshot") as response:
+                return state_of(response)
+
         with ThreadPoolExecutor(len(self.all)) as threads:
-            backups = threads.map(lambda node: state_of(_get(node, "/v1/snapshot")), self.all)
-            return {node.name: state for node, state in zip(self.all, backups, strict=True)}
+            return dict(zip((node.name for node in self.all), threads.map(state, self.all), strict=True))
 
 
-def state_of(backup: bytes) -> tuple[int, str]:
-    """Return the index of a backup, and the hash of the lines between its header and its checksum."""
-    begin, end = backup.index(b"\n"), backup.rindex(b"\n", 0, -1)
-    return json.loads(backup[:begin])["index"], hashlib.blake2b(memoryview(backup)[begin:end], digest_size=8).hexdigest()
+def state_of(backup: Iterable[bytes]) -> tuple[int, str]:
+    """Return the index of a backup, and the hash of the lines between its header and its checksum. Raises Failed."""
+    lines, digest, last = iter(backup), hashlib.blake2b(digest_size=8), b""
+    header = next(lines, b"")
+    for line in lines:
+        digest.update(last)
+        last = line
+    if not last.startswith(b'{"lines":'):
+        raise Failed("the backup is incomplete")
+    return json.loads(header)["index"], digest.hexdigest()
 
 
-def _get(node: Node, path: str) -> bytes:
+@contextmanager
+def _get(node: Node, path: str) -> Iterator[http.client.HTTPResponse]:
+    """Yield a response as a stream: whole backups in memory would blur the figures of the clients."""
     try:
-        reply = node.ask("GET", path, seconds=PATIENCE_SECONDS)
+        with closing(http.client.HTTPConnection("127.0.0.1", node.http_port, timeout=PATIENCE_SECONDS)) as connection:
+            connection.request("GET", path)
+            with connection.getresponse() as response:
+                if response.status != 200:
+                    raise Failed(f"status {response.status}", response.read().decode())
+                yield response
     except (OSError, http.client.HTTPException) as error:
         raise Failed(type(error).__name__, error) from error
-    if reply.status != 200:
-        raise Failed(f"status {reply.status}", reply.body.decode())
-    return reply.body

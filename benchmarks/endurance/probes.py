@@ -59,12 +59,16 @@ async def renewals_with_a_stream_each(setting: Setting) -> None:
     """As `KeepAliveOnce` of the Go client does it, which resets each stream after the response."""
     lease = await setting.etcd.grant()
     connections = set(traffic())
-    for _ in range(1200):
-        stream = setting.etcd.client.leasestub.LeaseKeepAlive()
-        with grpc_errors():
-            await stream.write(rpc.LeaseKeepAliveRequest(ID=lease))
-            await stream.read()
-        stream.cancel()
+
+    async def renew() -> None:
+        for _ in range(60):
+            stream = setting.etcd.client.leasestub.LeaseKeepAlive()
+            with grpc_errors():
+                await stream.write(rpc.LeaseKeepAliveRequest(ID=lease))
+                await stream.read()
+            stream.cancel()
+
+    await together(renew() for _ in range(20))
     if set(traffic()) - connections:
         raise Violation("the node has closed the connection")
 

@@ -33,9 +33,9 @@ from tests.process.cluster import Cluster
 T = TypeVar("T")
 
 # A stage writes less than the history of the store holds, so that every watch can be resumed.
-#: Writes and reads of each client alone, as (count, size). They fill the window of an HTTP/2 connection four times, and the
-#: large values are over the window of a stream. The crowds use up its streams, the answers of a session and the pipeline.
-ALONE = ((200, http2.CONNECTION_WINDOW_BYTES // 50), (3, http2.STREAM_WINDOW_BYTES + 50_000))
+#: Writes and reads of each client alone, as (count, size). Values of one frame fill the window of an HTTP/2 connection three
+#: times, and the large ones are over the window of a stream. The crowds pass the limits of streams, sessions and pipelining.
+ALONE = ((3 * http2.CONNECTION_WINDOW_BYTES // 15_000 + 20, 15_000), (3, http2.STREAM_WINDOW_BYTES + 50_000))
 #: How often each client alone makes each kind of call.
 ALONE_REPEATS_COUNT = 8
 #: The tasks of each client in a crowd, the calls of each task, and the size of their values.

@@ -7,7 +7,7 @@ import math
 import pytest
 
 from benchmarks.endurance.checks import Holder, Locks, Violation, Watchdog, Writes, check_growth, check_hashes
-from benchmarks.endurance.driver import Record
+from benchmarks.endurance.driver import Failed, Record
 from benchmarks.endurance.nodes import state_of
 
 
@@ -97,11 +97,13 @@ def test_hashes_are_compared_at_the_same_index() -> None:
 
 def test_the_hash_covers_the_whole_state() -> None:
     """Only the header and the checksum of a backup are left out."""
-    state = state_of(b'{"index":7,"term":1}\nfirst\nlast\n{"crc":"1"}\n')
-    assert state == state_of(b'{"index":7,"term":2}\nfirst\nlast\n{"crc":"2"}\n')
-    for lines in (b"First\nlast", b"first\nlasT"):
-        index, digest = state_of(b'{"index":7,"term":1}\n%s\n{"crc":"1"}\n' % lines)
+    state = state_of([b'{"index":7,"term":1}', b"first", b"last", b'{"lines":2,"crc":"1"}'])
+    assert state == state_of([b'{"index":7,"term":2}', b"first", b"last", b'{"lines":2,"crc":"2"}'])
+    for lines in ([b"First", b"last"], [b"first", b"lasT"]):
+        index, digest = state_of([b'{"index":7,"term":1}', *lines, b'{"lines":2,"crc":"1"}'])
         assert (7, False) == (index, digest == state[1])
+    with pytest.raises(Failed, match="incomplete"):
+        state_of([b'{"index":7,"term":1}', b"first"])
 
 
 def test_growth() -> None:
