@@ -144,7 +144,10 @@ def write_csv(pairs: dict[str, bytes]) -> str:
     for key, value in pairs.items():
         if key != key.strip():
             raise ValueError(f"the key {key[:80]!r} has spaces around it, which tables lose; use --format json")
-        writer.writerow("'" + cell if _FORMULA.match(cell) else cell for cell in (key, _text_of(key, value)))
+        try:
+            writer.writerow("'" + cell if _FORMULA.match(cell) else cell for cell in (key, _text_of(key, value)))
+        except csv.Error as error:  # Only with Python 3.10.
+            raise ValueError(f"the key {key[:80]!r} or its value has a null character; use --format json") from error
     return "\ufeff" + table.getvalue()
 
 

@@ -74,7 +74,13 @@ def parse_endpoint(text: str) -> str:
         raise BadAddress(f"bad endpoint {shown!r}: write the scheme, host and port alone: http://host:port")
     has_port = not parts.netloc.endswith("]") and ":" in parts.netloc
     netloc = parts.netloc if has_port else f"{parts.netloc}:{443 if parts.scheme == 'https' else 80}"
-    return f"{parts.scheme}://{parse_address(netloc).dialable}"
+    try:
+        return f"{parts.scheme}://{parse_address(netloc).dialable}"
+    except BadAddress as error:
+        if "[" not in netloc:
+            raise
+        # Only newer Pythons check the text in brackets in `urlsplit`.
+        raise BadAddress(f"bad endpoint {shown!r}: {error}") from error
 
 
 class EndpointList:
