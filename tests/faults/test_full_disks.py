@@ -113,3 +113,20 @@ def test_below_the_reserve(cluster: Cluster, tmp_path: Path) -> None:
         disk.make_room()
         wait_until(lambda: node.set("after", "2").status == 200, "writes are accepted again")
         assert node.ask("GET", "/v1/cluster").json()["alarms"] == []
+
+
+@pytest.mark.scenario("O16")
+def test_a_larger_disk_does_not_use_up_the_reserve_of_the_majority(cluster: Cluster, tmp_path: Path) -> None:
+    """Writes end with a refusal, also at the node that has room, and deletes still work."""
+    with small_disk(tmp_path / "a", 30 << 20) as first, small_disk(tmp_path / "b", 30 << 20) as second, closing(cluster):
+        for folder in (first.folder, second.folder, tmp_path):
+            node = cluster.node("--disk-reserve-mib", "10", join=cluster.nodes[:1])
+            node.directory = folder / node.name
+            node.start().wait_until_started()
+        for disk in (first, second):
+            disk.fill(left_bytes=9 << 20)
+        wait_until(lambda: node.set("key", "1").status == 507, "writes are rejected")
+        for each in cluster.nodes:
+            assert (507, 200) == (each.set("key", BIG).status, each.ask("DELETE", "/key/key").status)
+        second.make_room()
+        wait_until(lambda: node.set("key", BIG).status == 200, "a majority has room again")
