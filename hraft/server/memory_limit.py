@@ -28,7 +28,7 @@ class MemoryShares(msgspec.Struct, frozen=True):
     def quota_bytes(self) -> int:
         """The largest store that is safe, in whole MiB."""
         rest_bytes = self.memory_bytes - _FIXED_BYTES - min(self.memory_bytes // 3, 1024 * _MIB)
-        safe_bytes = max(rest_bytes // _STORE_COPIES_COUNT, self.memory_bytes // 32) // (2 if self.has_files else 1)
+        safe_bytes = max(rest_bytes // _STORE_COPIES_COUNT, self.memory_bytes // 32) // (4 if self.has_files else 1)
         return max(1, safe_bytes // _MIB) * _MIB
 
     @property
