@@ -13,7 +13,8 @@ from typing import get_args
 import msgspec
 import pytest
 from clusters import Cluster
-from twisted.internet.defer import Deferred
+from fake_network import Network
+from twisted.internet.defer import Deferred, fail
 from twisted.logger import LogLevel, capturedLogs
 
 from hraft import errors
@@ -24,7 +25,7 @@ from hraft.etcd.protobuf import encode
 from hraft.etcd.service import ALARM_TYPES, CALLS, STATUS, EtcdService, error_of
 from hraft.etcd.users import USER_CALLS
 from hraft.node.health import ADVICE, DISK_FULL, STATE_DIFFERS, USERS_MISSING, Alarm, AlarmKind
-from hraft.peers.wire import decode_error, encode_error
+from hraft.peers.interface import ForwardReadIndex
 from hraft.server.lease_expiry import LeaseClock
 from hraft.web.messages import Request
 from hraft.web.problems import problem_of
@@ -172,4 +173,11 @@ LOCAL_ERRORS = {errors.TooManyLogins, errors.UpgradeNeeded}
 @pytest.mark.parametrize("kind", [kind for kind in errors.REQUEST_ERRORS if kind not in LOCAL_ERRORS])
 def test_every_error_reaches_a_follower(kind):
     """An error that the connection between nodes does not know arrives as OutcomeUnknown."""
-    assert kind is type(decode_error(encode_error(example_of(kind))))
+    network = Network()
+    follower, leader = network.pair()
+    leader.answer = lambda sender, request: fail(example_of(kind))
+    received = []
+    follower.transport.call("n2", ForwardReadIndex()).addErrback(lambda failure: received.append(failure.type))
+    network.flush()
+    network.stop()
+    assert [kind] == received

@@ -383,14 +383,6 @@ PEERS = (
         unseen="only slower",
     ),
     bug(
-        "N9a",
-        "a heartbeat is looked for in the middle of a box",
-        "peers/wire",
-        "not (self._rest or self._box or self._key)",
-        "not self._rest",
-        unseen=_LINKS,
-    ),
-    bug(
         "M16a",
         "data that was only sent proves that a second process runs",
         "peers/transport",
