@@ -85,7 +85,6 @@ PLANTED: dict[str, tuple[str, Any]] = {
     "identity": ("hraft.storage.directory.LogCorrupted", KeyError),
     "entry": ("hraft.raft.codec.BadMessage", KeyError),
     "entries": ("hraft.raft.codec.BadMessage", KeyError),
-    "configuration": ("hraft.raft.codec._checked", _unchecked),
     "snapshot-description": ("hraft.raft.codec._checked", _unchecked),
     "proposal": ("hraft.raft.codec.BadCommand", KeyError),
     "command": ("hraft.kv.commands.BadCommand", KeyError),

@@ -49,7 +49,6 @@ class _Snapshot(msgspec.Struct):
 
 
 _entries = msgspec.json.Decoder(_Entry)
-_configurations = msgspec.json.Decoder(_Configuration)
 _snapshots = msgspec.json.Decoder(_Snapshot)
 
 
@@ -159,12 +158,6 @@ def encode_configuration(configuration: Configuration) -> bytes:
             configuration.feature_level,
         )
     )
-
-
-def decode_configuration(data: bytes) -> Configuration:
-    """Raises BadMessage for anything that `encode_configuration` would not produce, and FormatUnknown as `decode_entry`."""
-    configuration = _configuration(_decode(_configurations, data, "a configuration"), data)
-    return _checked(configuration, encode_configuration(configuration), data)
 
 
 def encode_snapshot(snapshot: Snapshot) -> bytes:

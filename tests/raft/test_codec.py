@@ -209,7 +209,7 @@ class ConfigurationTests(TestCase):
     @settings(max_examples=100)
     def test_reads_back_with_its_members_in_order(self, configuration: Configuration) -> None:
         """The order is the order of joining, and the same on every node."""
-        again = codec.decode_configuration(codec.encode_configuration(configuration))
+        again = codec.decode_snapshot(codec.encode_snapshot(Snapshot(3, 2, configuration))).configuration
         self.assertEqual(configuration, again)
         self.assertEqual(list(configuration.members), list(again.members))
 
@@ -223,10 +223,11 @@ class ConfigurationTests(TestCase):
     def test_other_spellings_are_refused(self) -> None:
         """As for entries."""
         good = b'{"voters":{"a":"a:1"},"learners":{},"removed":[]}'
-        self.assertEqual({"a": "a:1"}, codec.decode_configuration(good).voters)
+        around = b'{"index":3,"term":2,"configuration":%b}'
+        self.assertEqual({"a": "a:1"}, codec.decode_snapshot(around % good).configuration.voters)
         for bad in (good + b"\n", good.replace(b":{}", b": {}"), good.replace(b"]}", b'],"x":1}'), b"{}", b"null", b"[" * 9999):
             with self.subTest(bad=bad), self.assertRaises(BadMessage):
-                codec.decode_configuration(bad)
+                codec.decode_snapshot(around % bad)
         snapshot = codec.encode_snapshot(Snapshot(3, 2, Configuration(voters={"a": "a:1"})))
         for bad in (snapshot + b" ", snapshot.replace(b'"term":2', b'"term":0'), snapshot.replace(b'"index":3,', b"")):
             with self.subTest(bad=bad), self.assertRaises(BadMessage):
