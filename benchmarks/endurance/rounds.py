@@ -234,18 +234,17 @@ def endurance(cluster: Cluster, arguments: argparse.Namespace) -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, 8192)), hard))
     checkout = None if arguments.commit is None else checkout_of(arguments.commit, cluster.folder / "checkout")
-    nodes = Nodes(cluster, arguments.memory_mib, checkout)
 
-    async def run() -> None:
+    async def run(nodes: Nodes) -> None:
         try:
             await Run(nodes, arguments.hang_seconds).run(arguments.minutes or 0.0)
         finally:
             nodes.ended.set()
 
     try:
-        asyncio.run(run())
+        asyncio.run(run(Nodes(cluster, arguments.memory_mib, checkout)))
     except (Violation, AssertionError) as error:  # `Cluster` raises the latter for a node that does not start.
-        for node in nodes.all:
+        for node in cluster.nodes:
             print(f"\n--- the end of the log of {node.name}\n{node.log()[-1500:]}", file=sys.stderr)
         raise SystemExit(f"FAILED: {error}") from error
     print("passed")
