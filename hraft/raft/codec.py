@@ -154,7 +154,8 @@ def encode_configuration(configuration: Configuration) -> bytes:
             dict(configuration.voters),
             dict(configuration.learners),
             tuple(configuration.removed),
-            configuration.replicas,
+            # msgspec only omits the default itself, and Python 3.10 has other empty tuples, too.
+            configuration.replicas or (),
             configuration.feature_level,
         )
     )

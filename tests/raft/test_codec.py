@@ -265,3 +265,14 @@ class CommandTests(TestCase):
         for command in (*bad, b"9" * 5000, b"1e999", b'"' + b"x" * ENTRY_BYTES + b'"'):
             with self.subTest(command=command[:40]), self.assertRaises(BadCommand):
                 codec.check_command(command)
+
+
+def test_any_empty_tuple_of_replicas_is_omitted() -> None:
+    """Python 3.10 builds a new one from a generator. With `"replicas":[]` in an entry, no other node could join."""
+
+    class Other(tuple):
+        """Stands for that tuple in later Pythons."""
+
+    for empty in (tuple(name for name in ()), Other()):
+        configuration = Configuration({"node0": "localhost:12000"}, replicas=empty)
+        assert CONFIGURATION == new_entry(1, 1, EntryKind.CONFIGURATION, configuration=configuration).line
