@@ -6,9 +6,10 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from heapq import heapify, heappop, heappush
 from itertools import count
+from math import inf
 
 import msgspec
 from twisted.internet.defer import Deferred, succeed
@@ -18,6 +19,7 @@ from hraft import limits
 from hraft.errors import ReadFailed
 from hraft.node.interface import Timing
 from hraft.node.state_machine import Applier
+from hraft.peers.interface import ReadIndex
 from hraft.raft.node import RaftNode
 from hraft.raft.types import WAITING_READS_COUNT, AppendEntries, ReadReady, Role
 
@@ -207,17 +209,34 @@ class LeaderLease:
 class Staleness:
     """How old the state of this node may be: since when it certainly contains everything that was acknowledged.
 
-    A leader derives it from its confirmed heartbeats, and a follower from the commit index in its leader's messages.
+    A leader derives it from its confirmed heartbeats, and a follower from the commit index in its leader's messages. But a
+    message may be much older than its arrival. So a follower also requests a read index once in each election timeout, which is
+    younger than the request. Messages only count for an election timeout after the last such proof.
     """
 
-    def __init__(self, clock: IReactorTime, node: RaftNode, timing: Timing, lease: LeaderLease, applier: Applier) -> None:
+    def __init__(
+        self,
+        clock: IReactorTime,
+        node: RaftNode,
+        timing: Timing,
+        lease: LeaderLease,
+        applier: Applier,
+        request_read_index: Callable[[], Deferred[ReadIndex]],
+    ) -> None:
         self._clock = clock
         self._node = node
         self._lease = lease
         self._applier = applier
+        self._request_read_index = request_read_index
         #: (follower) A commit index that the leader of a term has sent, and when it was received, until it is applied here.
         self._leader_commit: tuple[int, int, float] | None = None
-        self._fresh_at: float | None = None
+        #: (follower) A read index and when it was requested, until it is applied here.
+        self._read_index: tuple[int, float] | None = None
+        self._next_request_at = 0.0
+        #: When the state was up to date: certainly, and if messages took no time.
+        self._proven_at: float | None = None
+        self._received_at = -inf
+        self._timeout_seconds = timing.election_timeout_seconds
         self._pause_seconds = timing.heartbeat_interval_ticks * timing.tick_seconds
         self._last_seen_at = self._trusted_from = clock.seconds()
 
@@ -232,15 +251,33 @@ class Staleness:
         is_known = self._leader_commit is not None and self._leader_commit[1] == message.term
         if now >= self._trusted_from and not is_known:
             self._leader_commit = message.leader_commit, message.term, now
+        if now >= self._next_request_at:
+            self._next_request_at = now + self._timeout_seconds
+            self._request_read_index().addCallbacks(self._confirmed, self._not_confirmed, (now,))
+
+    def _confirmed(self, response: ReadIndex, requested_at: float) -> None:
+        self._refresh()
+        if self._read_index is None:  # A node that is always a little behind would never reach the latest one.
+            self._read_index = response.read_index, requested_at
+
+    def _not_confirmed(self, _: object) -> None:
+        """Repeat the request after the next heartbeat."""
+        self._next_request_at = min(self._next_request_at, self._clock.seconds() + self._pause_seconds / 2)
 
     def tick(self) -> None:
         self._detect_pause(self._clock.seconds())
         self._refresh()
 
     def age_seconds(self) -> float | None:
-        """Return how long ago this node's state certainly was up to date; None if it never was since the start."""
+        """Return how long ago this node's state was up to date; None if it never was since the start.
+
+        On a follower, the real age may be higher by up to an election timeout.
+        """
         self._refresh()
-        return None if self._fresh_at is None else max(0.0, self._clock.seconds() - self._fresh_at)
+        if self._proven_at is None:
+            return None
+        fresh_at = max(self._proven_at, min(self._received_at, self._proven_at + self._timeout_seconds))
+        return max(0.0, self._clock.seconds() - fresh_at)
 
     def _detect_pause(self, now: float) -> None:
         """After a pause of this process, distrust messages for a while: they may have waited in the socket's buffer."""
@@ -249,14 +286,16 @@ class Staleness:
         self._last_seen_at = now
 
     def _refresh(self) -> None:
-        """Update the time, once an entry of the present term is applied. The commit index of a new leader may be too low."""
+        """Update the times, once an entry of the present term is applied. The commit index of a new leader may be too low."""
         applied = self._applier.applied_id
         if applied.term != self._node.current_term:
             return
-        fresh_at = self._lease.confirmed_at()
-        if fresh_at is None and self._leader_commit is not None:
+        proven_at = self._lease.confirmed_at()
+        if proven_at is None and self._read_index is not None and self._read_index[0] <= applied.index:
+            proven_at, self._read_index = self._read_index[1], None
+        if proven_at is not None and (self._proven_at is None or proven_at > self._proven_at):
+            self._proven_at = proven_at
+        if self._leader_commit is not None:
             commit_index, term, received_at = self._leader_commit
             if term == applied.term and commit_index <= applied.index:
-                fresh_at, self._leader_commit = received_at, None
-        if fresh_at is not None:
-            self._fresh_at = fresh_at if self._fresh_at is None else max(fresh_at, self._fresh_at)
+                self._received_at, self._leader_commit = received_at, None

@@ -8,7 +8,7 @@ from hraft.raft.types import Save
 from hraft.simulation.disk_check import DiskChecks
 from hraft.simulation.marks import Marks
 from hraft.simulation.node import Application, Observer, SimulatedNode
-from hraft.simulation.safety import MessageChecks, SafetyChecks, StaleReads
+from hraft.simulation.safety import MessageChecks, SafetyChecks, StaleAges, StaleReads
 from hraft.simulation.shape import Shape
 from hraft.simulation.world import World
 
@@ -24,7 +24,8 @@ class CheckedWorld(World):
         self.safety = SafetyChecks(self.nodes, self.disks, self.messages, self.marks)
         self.committed_log = self.safety.committed_log
         self.pending_faults = PendingFaults()
-        self.observers += [self.marks, self.disks, self.messages, self.safety, StaleReads(), self.pending_faults]
+        ages = StaleAges(self.clock, shape.election_timeout_seconds)
+        self.observers += [self.marks, self.disks, self.messages, self.safety, StaleReads(), ages, self.pending_faults]
 
 
 class PendingFaults(Observer):

@@ -128,6 +128,17 @@ def swizzle(world: CheckedWorld, random: Random) -> None:
         world.clock.schedule(delay_seconds, None, _change_links, (world, name, world.network.unclog))
 
 
+def slow_links(world: CheckedWorld, random: Random) -> None:
+    """Delay everything that one node receives, more and more. Its messages grow old, but there is no gap between them."""
+    name = random.choice(list(world.nodes))
+    world.trace.record("the links to %s become slow", name)
+    steps_count, step_seconds = random.randint(5, 30), world.shape.election_timeout_seconds / 4
+    for step in range(1, steps_count + 1):
+        for other in world.nodes:
+            delay_seconds = step % steps_count * step_seconds / 2
+            world.clock.schedule(step * step_seconds, None, world.network.delay, ((other, name), delay_seconds))
+
+
 def _change_links(world: CheckedWorld, name: str, change: Callable[[Link], None]) -> None:
     for link in links_between([name], [other for other in world.nodes if other != name]):
         change(link)

@@ -59,6 +59,8 @@ class Network:
         self._cut: set[Link] = set()
         #: What waits on each clogged link.
         self._clogged: dict[Link, list[Callable[[], None]]] = {}
+        #: How much later than usual everything on a link arrives.
+        self._delays_seconds: dict[Link, float] = {}
         self._listening: dict[str, SimulatedTransport] = {}
 
     def transport(self, identity: PeerIdentity, address: str) -> SimulatedTransport:
@@ -102,8 +104,14 @@ class Network:
         for arrived in self._clogged.pop(link, []):
             self.clock.callLater(0.0, arrived)
 
+    def delay(self, link: Link, seconds: float) -> None:
+        """Deliver everything on this link later by so many seconds, as a connection with a long queue does."""
+        if not self.is_reliable:
+            self._delays_seconds[link] = seconds
+
     def heal(self) -> None:
         """Restore all links."""
+        self._delays_seconds.clear()
         self._cut.clear()
         for link in list(self._clogged):
             self.unclog(link)
@@ -147,7 +155,7 @@ class Network:
             else:
                 deliver()
 
-        self.clock.callLater(self._random.uniform(*self.faults.delay_seconds), arrived)
+        self.clock.callLater(self._random.uniform(*self.faults.delay_seconds) + self._delays_seconds.get(link, 0.0), arrived)
 
 
 def links_between(some: Iterable[str], others: Iterable[str]) -> list[Link]:

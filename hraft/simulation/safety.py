@@ -38,7 +38,7 @@ from hraft.raft.types import (
 from hraft.simulation.disk_check import DiskChecks
 from hraft.simulation.marks import Marks
 from hraft.simulation.node import Observer, SimulatedNode
-from hraft.simulation.process import DelayedCall
+from hraft.simulation.process import DelayedCall, VirtualClock
 from hraft.simulation.trace import Violation
 
 
@@ -505,3 +505,28 @@ def _may_miss_keys(node: SimulatedNode, applied_index: int, served_index: int) -
     first_index, last_index = max(applied_index + 1, log.first_index), min(served_index, log.last_index)
     missing = log.between(first_index, last_index) if first_index <= last_index else ()
     return log.last_index < served_index or any(entry.kind is EntryKind.COMMAND for entry in missing)
+
+
+class StaleAges(Observer):
+    """Checks that the state of a node is at most an election timeout older than the node reports."""
+
+    def __init__(self, clock: VirtualClock, election_timeout_seconds: float) -> None:
+        self._clock = clock
+        self._timeout_seconds = election_timeout_seconds
+        #: When each entry was committed, from index 1.
+        self._committed_at: list[float] = []
+
+    def committed(self, node: SimulatedNode, entries: Sequence[Entry]) -> None:
+        self._committed_at += [self._clock.now] * len(entries)
+
+    def after_event(self, node: SimulatedNode, event: DelayedCall) -> None:
+        runtime = node.running.runtime
+        applied_index = runtime.applier.applied_id.index
+        if applied_index >= len(self._committed_at):
+            return
+        real_seconds = self._clock.now - self._committed_at[applied_index]
+        age_seconds = runtime.staleness.age_seconds() if real_seconds > self._timeout_seconds else None
+        # The age is measured by the node's own clock.
+        if age_seconds is not None and real_seconds * node.clock_rate > age_seconds + self._timeout_seconds + 1e-6:
+            detail = f"{node.node_id} reports {age_seconds:.3f} s, but lacks an entry that is {real_seconds:.3f} s old"
+            raise Violation("a stale read is at most an election timeout older than it says", detail)

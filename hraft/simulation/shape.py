@@ -23,6 +23,7 @@ FAULT_KINDS = (
     "flapping",
     "failing_links",
     "swizzle",
+    "slow_links",
     "crash",
     "crash_leader",
     "crash_after_save",

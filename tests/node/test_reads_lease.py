@@ -6,12 +6,13 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from clusters import Cluster, Member, Outcome
+from clusters import ELECTION_TIMEOUT_SECONDS, Cluster, Member, Outcome
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 
 from hraft.node.interface import ReadLevel, Timing
 from hraft.node.reads import LeaderLease, Staleness, lease_seconds
-from hraft.peers.interface import MemberChange
+from hraft.peers.interface import MemberChange, ReadIndex
 from hraft.raft.codec import new_entry
 from hraft.raft.node import RaftNode
 from hraft.raft.types import AppendEntries, Configuration, EntryId, EntryKind, Envelope, HardState, Role, Settings
@@ -110,7 +111,8 @@ def test_age_ignores_a_commit_index_of_a_deposed_leader() -> None:
     log = (new_entry(1, 1, EntryKind.CONFIGURATION, configuration=members), new_entry(2, 2, EntryKind.NOOP))
     node = RaftNode("n1", Settings(), lambda low, high: low, HardState(2), entries=log)
     applier: Any = SimpleNamespace(applied_id=EntryId(1, 1))
-    staleness = Staleness(clock, node, Timing(), LeaderLease(clock, node, Timing()), applier)
+    responses = iter((Deferred(), succeed(ReadIndex(4))))
+    staleness = Staleness(clock, node, Timing(), LeaderLease(clock, node, Timing()), applier, lambda: next(responses))
 
     def hears(sender: str, message: AppendEntries) -> None:
         assert node.step(Envelope(sender, "n1", message)) is None
@@ -132,3 +134,21 @@ def test_age_ignores_a_commit_index_of_a_deposed_leader() -> None:
     assert staleness.age_seconds() is None
     applier.applied_id = EntryId(3, 4)
     assert staleness.age_seconds() == pytest.approx(0.01)
+
+
+@pytest.mark.parametrize("delay_seconds", [0.0, 3.0])
+def test_age_does_not_trust_the_arrival_of_a_message(delay_seconds: float) -> None:
+    """A link may deliver each heartbeat seconds late, and without a gap. With a quick link, the age stays that of a heartbeat."""
+    cluster = Cluster().bootstrap(3)
+    leader, follower = cluster.the_leader(), cluster.followers()[0]
+    acknowledged_at = []
+    for number in range(160):
+        cluster.network.delay((leader.node_id, follower.node_id), min(delay_seconds, number * 0.04))
+        cluster.write("a", str(number))
+        acknowledged_at.append(cluster.clock.seconds())
+        cluster.run(0.05)
+        missing_since = acknowledged_at[int(follower.get("a") or -1) + 1 :]
+        real_seconds = cluster.clock.seconds() - missing_since[0] if missing_since else 0.0
+        age_seconds = follower.service.age_seconds()
+        assert real_seconds - ELECTION_TIMEOUT_SECONDS <= age_seconds <= 2 * delay_seconds + 0.11
+    assert real_seconds >= delay_seconds - 0.1

@@ -57,6 +57,7 @@ class ReplaceTests(ScenarioCase):
         for seed in range(5):
             cluster = self.cluster(seed)
             cluster.propose(put("a", "1"))
+            cluster.settle()
             old, other = cluster.followers()
             cluster.crash(old)
             cluster.remove(old)
