@@ -10,7 +10,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from hraft.errors import Compacted, DirectoryUnusable, FormatUnknown, LogCorrupted, in_words
+from hraft.errors import BadCommand, Compacted, DirectoryUnusable, FormatUnknown, LogCorrupted, in_words
+from hraft.kv.commands import decode_command
 from hraft.kv.store import KeyValueStore
 from hraft.raft.types import ORIGIN, Configuration, Entry, EntryId, EntryKind, Snapshot
 from hraft.storage.directory import Identity, lock_directory, read_identity
@@ -191,12 +192,16 @@ _STORE = b'{"store":'
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """The store and the members after entry `last`. `unknown_count` is the number of unsupported commands."""
+    """The store and the members after entry `last`.
+
+    `skipped` are the entries with a command that this version does not support, and `repairs` describe changes of old data.
+    """
 
     store: KeyValueStore
     last: EntryId
     configuration: Configuration
-    unknown_count: int
+    skipped: tuple[Entry, ...]
+    repairs: tuple[str, ...]
 
 
 def state_at(contents: Contents, index: int | None = None) -> State:
@@ -211,7 +216,7 @@ def state_at(contents: Contents, index: int | None = None) -> State:
         raise Compacted(f"{contents.path} contains no usable state: no valid snapshot, and no log that begins with entry 1")
     store = _restored(contents, snapshot) if snapshot else KeyValueStore()
     configuration = snapshot.configuration if snapshot else Configuration()
-    unknown_count = 0
+    skipped, repairs = [], store.use_feature_level(configuration.feature_level)
     for entry in entries:
         if index is not None and entry.index > index:
             break
@@ -219,14 +224,20 @@ def state_at(contents: Contents, index: int | None = None) -> State:
             try:
                 store.apply(entry.index, entry.command)
             except FormatUnknown:
-                unknown_count += 1
-        configuration = entry.configuration or configuration
+                skipped.append(entry)
+        if entry.configuration is not None:
+            configuration = entry.configuration
+            repairs += store.use_feature_level(configuration.feature_level)
         last = entry.id
-    return State(store, last, configuration, unknown_count)
+    return State(store, last, configuration, tuple(skipped), tuple(repairs))
 
 
 def _restored(contents: Contents, snapshot: Snapshot) -> KeyValueStore:
-    return read_store(f"{contents.path}/snapshots/{snapshot_name(snapshot.id)}")[1]
+    return read_store(_path_of(contents, snapshot))[1]
+
+
+def _path_of(contents: Contents, snapshot: Snapshot) -> str:
+    return f"{contents.path}/snapshots/{snapshot_name(snapshot.id)}"
 
 
 def read_store(path: str) -> tuple[Layout, KeyValueStore]:
@@ -285,7 +296,7 @@ class Diagnosis:
 
 def verdicts_of(contents: Contents) -> tuple[Diagnosis, ...]:
     """Return all differences from a directory after a clean stop, damage first."""
-    found = [*_of_log(contents), *_of_snapshots(contents), *_of_state(contents)]
+    found = [*_of_log(contents), *_of_snapshots(contents), *_of_state(contents), *_of_commands(contents)]
     return tuple(sorted(found, key=lambda verdict: not verdict.is_damage))
 
 
@@ -340,10 +351,42 @@ def _of_state(contents: Contents) -> list[Diagnosis]:
     newest = contents.newest
     if newest is None:
         return []
-    path = f"{contents.path}/snapshots/{snapshot_name(newest.id)}"
+    path = _path_of(contents, newest)
     try:
         if has_store(path):
             read_store(path)
     except LogCorrupted as error:
         return [Diagnosis(str(error), _REPLACE, True)]
     return []
+
+
+def _of_commands(contents: Contents) -> list[Diagnosis]:
+    """Find the first command after the newest snapshot that stops a node of the key-value store."""
+    newest = contents.newest
+    level = newest.configuration.feature_level if newest else 0
+    supported_count, stopping = 0, []
+    for entry in contents.entries_after(newest):
+        if entry.configuration is not None:
+            level = entry.configuration.feature_level
+        if entry.kind is EntryKind.COMMAND:
+            try:
+                decode_command(entry.command)
+                supported_count += 1
+            except BadCommand:
+                stopping += [entry] if level else []  # At level 0, nodes skip it.
+    if not stopping:
+        return []
+    # Without a snapshot, only the commands show whether an application with its own state machine has written this log.
+    is_store = has_store(_path_of(contents, newest)) if newest else supported_count >= len(stopping)
+    if not is_store:
+        return []
+    advice = (
+        "if a later version of hraft wrote it, use that version; otherwise it stops every member, and "
+        f"`hraft recover --skip-unsupported {contents.path}` shows what a new cluster without it would contain"
+    )
+    return [Diagnosis(f"{contents.path}/log contains the unsupported {shown_entry(stopping[0])}", advice, True)]
+
+
+def shown_entry(entry: Entry) -> str:
+    """Return the index of an entry and the beginning of its command, for a message."""
+    return f"command of entry {entry.index}, {entry.command[:80]!r}"

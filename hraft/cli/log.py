@@ -162,9 +162,11 @@ def replay(session: Session, directory: str, to_index: int | None, prefix: str, 
         contents = read_contents(path)
         if to_index is None or to_index >= contents.log.next_index:
             _end_where_damaged(session, contents)
-        store, printing = state_at(contents, to_index).store, session.printing
+        state, printing = state_at(contents, to_index), session.printing
+    for repair in state.repairs:
+        complain(f"hraft: {repair}")
     begin = bytes_of(prefix)
-    for key, record in store.range(begin, prefix_end(begin)):
+    for key, record in state.store.range(begin, prefix_end(begin)):
         if is_json or printing.is_json:
             printing.document(_document(key, record))
         else:
@@ -313,16 +315,17 @@ def restore(session: Session, file: str, directory: str, node_id: str | None, ra
 @click.argument("directory")
 @click.argument("new_directory", required=False)
 @click.option("--raddr", callback=_address, help="Raft address of this node for the other nodes.  [default: unchanged]")
+@click.option("--skip-unsupported", is_flag=True, help="Leave out commands in the log that this version cannot apply.")
 @pass_session
 @offline
-def recover(session: Session, directory: str, new_directory: str | None, raddr: str | None) -> None:
+def recover(session: Session, directory: str, new_directory: str | None, raddr: str | None, skip_unsupported: bool) -> None:
     """Create a new cluster after a permanent loss of the majority, from the data of a remaining node in DIRECTORY.
 
     The cluster is created in NEW_DIRECTORY. Without it, only print what DIRECTORY contains and what may be lost. DIRECTORY is
     never changed.
     """
     with held(directory) as path:
-        recovery = planned_recovery(path, raddr)
+        recovery = planned_recovery(path, raddr, skip_unsupported)
     for sentence in recovery.sentences():
         session.printing.line(sentence)
     if new_directory is not None:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from time import time_ns
 from uuid import uuid4
 
-from hraft.cli.data_directory import Contents, State, held, read_contents, read_store, state_at
+from hraft.cli.data_directory import Contents, State, held, read_contents, read_store, shown_entry, state_at
 from hraft.errors import DirectoryUnusable, FormatUnknown
 from hraft.kv.store import KeyValueStore
 from hraft.net.addresses import parse_advertised
@@ -95,6 +95,8 @@ class Recovery:
         has = f"up to entry {state.last.index} of term {state.last.term}, {keys}"
         return (
             f"node {identity.node_id} of cluster {identity.cluster_id} contains all entries {has}{damage}{missing}",
+            *(f"skipping the unsupported {shown_entry(entry)}" for entry in state.skipped),
+            *state.repairs,
             f"other members in its configuration: {', '.join(others) or 'none'}",
             f"writes acknowledged after entry {state.last.index} may be lost, and the last entries before it are kept even "
             "if they were never acknowledged",
@@ -109,14 +111,15 @@ class Recovery:
         return create_cluster(directory, state.store, state.last, old.cluster_id, old.node_id, self.raft_address)
 
 
-def planned_recovery(path: str, raft_address: str | None) -> Recovery:
+def planned_recovery(path: str, raft_address: str | None, skips_unsupported: bool = False) -> Recovery:
     """Plan the recovery of a directory. Raises DirectoryUnusable, FormatUnknown, LogCorrupted, Compacted or BadAddress."""
     contents = read_contents(path)
     state = state_at(contents)
-    if state.unknown_count:
+    if state.skipped and not skips_unsupported:
         raise FormatUnknown(
-            f"{path}: the log contains {state.unknown_count} commands that this version does not support, so they would be "
-            "lost; use the later version, or the application with its own state machine, that wrote them"
+            f"{path}: the log contains {len(state.skipped)} commands that this version does not support, so they would be "
+            "lost; use the later version, or the application with its own state machine, that wrote them. If they are mistakes "
+            f"of a program, pass --skip-unsupported. The first is the {shown_entry(state.skipped[0])}"
         )
     node_id = contents.identity.node_id
     address = raft_address or state.configuration.members.get(node_id)

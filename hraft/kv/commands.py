@@ -20,6 +20,7 @@ limit that decides it. `hraft.feature_level` describes how a new command or fiel
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
@@ -63,7 +64,7 @@ class Put(msgspec.Struct, frozen=True):
     With `ignore_value` or `ignore_lease`, the key must exist and keeps its value or its lease. `only_live` comes from the log: if
     set, a key whose lease has ended does not exist, even if it is not deleted yet. Otherwise it stays, without a lease.
 
-    With `ttl_seconds`, the key is attached to a new lease of `owner`, which also ends when the key is deleted or set again. Its
+    With `ttl_seconds`, the key is attached to a new lease of `owner`, which also ends when it has no keys left. Its
     id is the index of this entry, so all such puts of a transaction share it, with the first time to live.
     """
 
@@ -120,6 +121,15 @@ class Transaction(msgspec.Struct, frozen=True):
 
 
 Operation: TypeAlias = Put | DeleteRange | GetRange | Transaction
+
+
+def operations_of(transaction: Transaction) -> Iterator[Put | DeleteRange | GetRange]:
+    """Yield the operations of both branches in order, with those of nested transactions in their place."""
+    for operation in (*transaction.then, *transaction.otherwise):
+        if isinstance(operation, Transaction):
+            yield from operations_of(operation)
+        else:
+            yield operation
 
 
 class TransactionTooLarge(ValueError):
@@ -479,13 +489,9 @@ def level_of(command: Command) -> int:
     """Return the feature level that a cluster needs for a command."""
     if isinstance(command, Once):
         return level_of(command.command)
-    return int(_has_ttl(command)) if isinstance(command, Transaction) else _LEVELS.get(type(command), 0)
-
-
-def _has_ttl(operation: Operation) -> bool:
-    if isinstance(operation, Transaction):
-        return any(map(_has_ttl, (*operation.then, *operation.otherwise)))
-    return isinstance(operation, Put) and operation.ttl_seconds > 0
+    if isinstance(command, Transaction):
+        return int(any(isinstance(each, Put) and each.ttl_seconds > 0 for each in operations_of(command)))
+    return _LEVELS.get(type(command), 0)
 
 
 def decode_command(line: bytes) -> Command:

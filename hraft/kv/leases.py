@@ -14,7 +14,7 @@ from hraft import limits
 class Lease:
     """A lease. `keys` is used as a set. `owner` is the user who created the lease, or "" without authentication.
 
-    With `ends_without_keys`, it ends as soon as its last key is detached.
+    With `ends_without_keys`, it ends with the command that leaves it without keys.
     """
 
     __slots__ = ("ends_without_keys", "keys", "owner", "ttl_seconds")
@@ -36,6 +36,12 @@ class Leases:
         self._leases: dict[int, Lease] = {}
         self._counts: Counter[str] = Counter()
         self._ended: dict[int, Lease] = {}
+        #: Leases that have lost their last key in the present command, which may still attach another one.
+        self._emptied: list[int] = []
+        #: At feature level 1, such a lease ends in the middle of the command.
+        self.ends_emptied_at_once = False
+        #: The keys whose lease does not exist, with its id. Only earlier releases, and feature level 1, leave such keys.
+        self.orphans: dict[bytes, int] = {}
         #: Number of leases that were granted or ended since this object was created.
         self.changes_count = 0
 
@@ -109,19 +115,32 @@ class Leases:
         return keys
 
     def attach(self, key: bytes, lease: int) -> None:
-        """Attach a key to a lease. Does nothing if the lease does not exist."""
+        """Attach a key to a lease. If the lease does not exist, add the key to `orphans`."""
         found = self._leases.get(lease)
-        if found is not None:
+        if found is None:
+            self.orphans[key] = lease
+        else:
             found.keys[key] = None
 
     def detach(self, key: bytes, lease: int) -> None:
-        """Detach a key from a lease, which may have ended."""
+        """Detach a key from a lease, which may have ended. Call `end_emptied` at the end of the command."""
         found = self._leases.get(lease)
         if found is not None:
             found.keys.pop(key, None)
             if found.ends_without_keys and not found.keys:
-                self.end(lease)
+                self._emptied.append(lease)
+                if self.ends_emptied_at_once:
+                    self.end_emptied()
         elif lease in self._ended:
             self._ended[lease].keys.pop(key, None)
             if not self._ended[lease].keys:
                 del self._ended[lease]
+        else:
+            del self.orphans[key]
+
+    def end_emptied(self) -> None:
+        """End the leases that end without keys, and have none."""
+        while self._emptied:
+            lease = self._emptied.pop()
+            if lease in self._leases and not self._leases[lease].keys:
+                self.end(lease)

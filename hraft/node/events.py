@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 import msgspec
@@ -75,8 +75,7 @@ class EventLog:
 
     def recovered(self, notes: tuple[str, ...], term: int, last_index: int, snapshot_index: int) -> None:
         """Log what was found on disk, and what had to be repaired."""
-        for note in notes:
-            _log.warn("{node}: {note}", node=self._node_id, note=note)
+        self.repaired(notes)
         if last_index > 1 and not self._is_new:
             _log.info(
                 "{node}: restarted with all entries up to {index}",
@@ -85,6 +84,10 @@ class EventLog:
                 index=last_index,
                 snapshot_index=snapshot_index,
             )
+
+    def repaired(self, notes: Iterable[str]) -> None:
+        for note in notes:
+            _log.warn("{node}: {note}", node=self._node_id, note=note)
 
     def bootstrapped(self, cluster_id: str) -> None:
         self._is_new = True

@@ -24,7 +24,7 @@ class StateMachine(Protocol):
     It may also have a method `canonical_lines()`, which is used like `snapshot` but returns the same lines in the same order for
     equal states. Then the members compare their states (see `hraft.node.corruption_check`). With a method `check(command)`, which
     raises BadCommand for a command that `apply` does not support, such commands never reach the log. It may return the feature
-    level of hraft that a command needs.
+    level of hraft that a command needs. A state machine that contains a `KeyValueStore` passes `use_feature_level` on to it.
     """
 
     def apply(self, index: int, command: bytes) -> Any:

@@ -132,12 +132,18 @@ class Applier:
         if self.entries_since_snapshot_count >= policy.entries_count or self.bytes_since_snapshot >= policy.log_bytes:
             self.is_snapshot_due = True
         if entry.configuration is not None:
-            self.configuration = entry.configuration
+            self._use_configuration(entry.configuration)
             self._events.configuration_committed(entry.configuration, entry.index, entry.term)
         if self._proposals.pending:
             self._proposals.applied(applied_id, result)
         if applied_id.index == self._marked_index:
             self._at_mark()
+
+    def _use_configuration(self, configuration: Configuration) -> None:
+        self.configuration = configuration
+        use_feature_level = getattr(self.state_machine, "use_feature_level", None)
+        if use_feature_level is not None:
+            self._events.repaired(use_feature_level(configuration.feature_level))
 
     # --- snapshots -------------------------------------------------------------------------------
 
@@ -200,7 +206,7 @@ class Applier:
 
     def _continue_after(self, snapshot: Snapshot) -> None:
         self.applied_id = snapshot.id
-        self.configuration = snapshot.configuration
+        self._use_configuration(snapshot.configuration)
         self.snapshot_taken()
         if snapshot.index == self._marked_index:
             self._at_mark()

@@ -4,6 +4,6 @@ The engine can be read alone, in this order: `process` (time and threads), `disk
 `trace`, `node` and `world`. It tells each `Observer` what happens to the nodes. All other modules build on it:
 
 - `marks`, `disk_check` and `safety` observe a world, and `checked_world` is a world with all of them.
-- `workload`, `acknowledged_writes` and `probes` are its clients, and `faults` what goes wrong.
-- `final_checks` ends a run. `__main__` runs worlds from seeds, and `cluster` is for tests of applications.
+- `workload`, `acknowledged_writes` and `probes` are its clients, `random_commands` what they send, and `faults` what goes wrong.
+- `final_checks` and `store_check` end a run. `__main__` runs worlds from seeds, and `cluster` is for tests of applications.
 """

@@ -20,6 +20,7 @@ from hraft.simulation.checked_world import CheckedWorld
 from hraft.simulation.disk_check import check_damaged_copies
 from hraft.simulation.faults import CHANGE_SECONDS, slow_jobs, transfer_leadership
 from hraft.simulation.node import CLUSTER_ID, SimulatedNode
+from hraft.simulation.store_check import check_invariants, check_restored
 from hraft.simulation.trace import Violation
 from hraft.simulation.workload import Workload
 
@@ -35,6 +36,7 @@ LOAD_SECONDS = 5.0
 #: Long enough for all leases to expire.
 QUIET_SECONDS = 15.0
 _RETRY_SECONDS = 0.1
+_CHECKED_BYTES = 200_000
 _WRITE_INTERVAL_SECONDS = 0.05
 
 
@@ -173,13 +175,21 @@ def _check_history(world: CheckedWorld, workload: Workload) -> None:
     for index, records in workload.reads:
         reads[index].append(records)
     model, changes = KeyValueStore(world.shape.store_limits), dict[int, Change]()
+    level = 0
     for entry in world.committed_log.entries:
+        if entry.configuration is not None:
+            level = entry.configuration.feature_level
+            model.use_feature_level(level)
         if entry.kind is EntryKind.COMMAND:
             revision = model.revision
             expected, found = model.apply(entry.index, entry.command), world.committed_log.result_at(entry.index)
             changes.update((change.revision, change) for change in model.changes_after(max(revision, model.oldest_revision)))
             if found != expected:
                 raise Violation("a result is that of the log", f"entry {entry.index} returned {found}, not {expected}")
+            # These checks visit the whole store, so a large one is checked after some commands only.
+            if entry.index % (1 + (model.size_bytes + model.history_bytes) // _CHECKED_BYTES) == 0:
+                check_invariants(model, level)
+                check_restored(model, level)
         for records in reads[entry.index]:
             in_log = {key: model.get(key) for key in records}
             if records != in_log:

@@ -472,6 +472,14 @@ class ObservedStateMachine:
     def canonical_lines(self) -> Callable[[], Iterable[bytes]] | None:
         return getattr(self.inner, "canonical_lines", None)
 
+    @property
+    def check(self) -> Callable[[bytes], int | None] | None:
+        return getattr(self.inner, "check", None)
+
+    @property
+    def use_feature_level(self) -> Callable[[int], list[str]] | None:
+        return getattr(self.inner, "use_feature_level", None)
+
     def snapshot(self) -> Iterable[bytes]:
         return self.inner.snapshot()
 

@@ -153,7 +153,7 @@ class LeaseChecks:
         """Check that no lease and no attached key is left, long after the last renewal. Raises Violation."""
         leases = store.leases_after(0)
         # Before feature level 1, a key that is set after the end of its lease stays without one.
-        is_old = self._world.shape.is_upgraded
+        is_old = self._world.shape.release_level == 0
         keys = [key for key, record in store.range(_KEYS_PREFIX, b"leased0") if record.lease or not is_old]
         if leases or keys:
             raise Violation("a lease without renewals ends", f"leases {leases} and keys {keys} are left")

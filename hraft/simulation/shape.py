@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Any
 
+from hraft.feature_level import FEATURE_LEVEL
 from hraft.limits import StoreLimits
 from hraft.node.interface import SnapshotPolicy, Timing
 from hraft.simulation.network import Faults
@@ -78,8 +79,8 @@ class Shape:
     #: The share of clients that use a session, and retry their writes.
     exactly_once_share: float
     store_limits: StoreLimits
-    #: Whether the nodes run an earlier release until their first restart.
-    is_upgraded: bool
+    #: The feature level of the release that the nodes run until their first restart.
+    release_level: int
     #: Settings of the Raft core, such as the size of messages. Small ones split entries that usually arrive together.
     core_settings: Mapping[str, int]
     #: The probability that a power cut loses a write without fsync.
@@ -203,7 +204,7 @@ def draw_shape(seed: int, seconds: float = WORLD_SECONDS, **given: Any) -> Shape
             session_answers_count=random.choice((1, 4, 64)),
             lease_slice_keys_count=Random(f"{seed}/slices").choice((1, 2, 1000)),
         ),
-        is_upgraded=Random(f"{seed}/upgrade").random() < 0.3,
+        release_level=Random(f"{seed}/upgrade").choice((0, *range(FEATURE_LEVEL), *[FEATURE_LEVEL] * 6)),
         check_interval_seconds=random.choice((None, None, None, 5.0)),
         immediate_saves_share=random.choice((0.0, 0.0, 0.3, 0.9)),
         busy_share=random.choice((0.01, 0.1)) if "late_ticks" in has else 0.0,

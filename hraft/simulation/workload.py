@@ -6,35 +6,29 @@ Some clients use a session (exactly once): they retry a write until they have a 
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from random import Random
 
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from hraft.errors import NotLeader, OutcomeUnknown, ProposalDropped, ReadFailed, UserChanged, UserNotFound
+from hraft.errors import NotLeader, OutcomeUnknown, ProposalDropped, ReadFailed, UpgradeNeeded, UserChanged, UserNotFound
 from hraft.kv.commands import (
+    Command,
     Compact,
     Compare,
-    Delete,
     GetRange,
     Once,
     OpenSession,
     Put,
-    RemoveUser,
     Set,
     SetMany,
-    SetUser,
     Simple,
     Transaction,
-    decode_command,
-    encode_command,
-    level_of,
 )
 from hraft.kv.records import Record
-from hraft.kv.results import GetDone, NotDone, SessionOpened, Transacted, Written
+from hraft.kv.results import LeaseGranted, NotDone, SessionOpened, Transacted, Written
 from hraft.kv.store import KeyValueStore
-from hraft.kv.users import ROLES, User
 from hraft.node import Applied
 from hraft.node.interface import ReadLevel
 from hraft.raft.types import Entry, EntryKind, Role
@@ -44,48 +38,16 @@ from hraft.simulation.disk import SimulatedDisk
 from hraft.simulation.node import Instance, Observer, SimulatedNode
 from hraft.simulation.probes import EXPIRY, LeaseChecks, LeaseHolder, Watcher, check_read, probe
 from hraft.simulation.process import DelayedCall, Process
+from hraft.simulation.random_commands import RandomCommands
 from hraft.simulation.shape import LARGE_VALUE_CHARACTERS
 from hraft.simulation.trace import Violation
 
-#: The kinds of requests, and how often each is chosen.
-_WEIGHTS = {"read": 30, "read several": 6, "delete": 6, "write several": 6, "compare and set": 10, "write": 42, "compact": 0.2}
-#: The share of commands that change the users of the cluster.
-_USERS_SHARE = 0.03
+#: The kinds of requests, and how often each is chosen. All but "any" have a value that shows which request has written it.
+_WEIGHTS = {"read": 30, "read several": 4, "write several": 5, "compare and set": 8, "write": 18, "any": 35}
+#: Keys of random commands, beside those that the clients read.
+_OTHER_KEYS = (b"k0/a", b"k0/b", b"\xff")
 _MANY_KEYS_COUNTS = (50, 500, 3000)
 _RETRY_SECONDS = 0.2
-
-
-def random_command(
-    random: Random, keys: Sequence[bytes], value: bytes, known: Mapping[bytes, Record | None], large_share: float
-) -> Simple | None:
-    """Draw a command, or None for a read of one node's state. `known` has the records that the client has read last.
-
-    `large_share` is the share of writes with a large value, or with many additional keys.
-    """
-    is_large = random.random() < large_share
-    [kind] = random.choices(list(_WEIGHTS), list(_WEIGHTS.values()))
-    key = random.choice(keys)
-    if kind == "read":
-        return None
-    if kind == "read several":
-        return Transaction((), tuple(map(GetRange, keys)))
-    if kind == "delete":
-        return Delete(key)
-    if kind == "write several":
-        more_keys_count = random.choice(_MANY_KEYS_COUNTS) if is_large else 0
-        return SetMany((*((key, value) for key in keys), *((b"more%d" % number, b"") for number in range(more_keys_count))))
-    value += b"-" * LARGE_VALUE_CHARACTERS if is_large else b""
-    if kind == "compare and set":
-        return _compare_and_set(random, key, value, known.get(key))
-    if kind == "compact":
-        return Compact(max((record.mod_revision for record in known.values() if record is not None), default=1))
-    return Set(key, value)
-
-
-def _user_command(random: Random) -> Simple:
-    """Draw a command that adds or removes one of a few users."""
-    name = random.choice(("ada", "bob", "eve"))
-    return RemoveUser(name) if random.random() < 0.4 else SetUser(User(name, random.choice(ROLES)))
 
 
 def _compare_and_set(random: Random, key: bytes, value: bytes, expected: Record | None) -> Transaction:
@@ -95,11 +57,7 @@ def _compare_and_set(random: Random, key: bytes, value: bytes, expected: Record 
         compare = Compare(key, "mod_revision", "=", expected.mod_revision)
     else:
         compare = Compare(key, "value", "=", expected.value)
-    command = Transaction((compare,), (Put(key, value),), (GetRange(key),))
-    if random.random() < 0.2:
-        # As Patroni does: another comparison fails, and the transaction is in the other branch.
-        return Transaction((Compare(key, "version", "<", 0),), (), (command,))
-    return command
+    return Transaction((compare,), (Put(key, value),), (GetRange(key),))
 
 
 class Workload(Observer):
@@ -173,8 +131,10 @@ class Client:
         self._world = world
         self._writes = workload.writes
         self._reads = workload.reads
+        self._leases = workload.leases
         self._random: Random = world.stream(f"client/{name}")
         self._keys = [b"k%d" % number for number in range(world.shape.keys_count)]
+        self._commands = RandomCommands(self._random, (*self._keys, *_OTHER_KEYS))
         #: The node that served it last.
         self._preferred: str | None = None
         self._commands_count = 0
@@ -186,6 +146,8 @@ class Client:
         self._serial = 0
         # The current request: the write unless it is a read, and the process that it was sent to.
         self._write: ClientWrite | None = None
+        self._command: Command = OpenSession()
+        self._began_at = 0.0
         self._process: Process | None = None
         self._timeout: DelayedCall | None = None
         #: Counts attempts. A response to an earlier one is ignored.
@@ -219,24 +181,36 @@ class Client:
         self._timeout = self._world.clock.schedule(timeout_seconds, None, self._timed_out)
         self._commands_count += 1
         name = f"{self.name}-{self._commands_count}"
-        command: Simple | None
-        if self._uses_session and self._session is None:
-            command = OpenSession()
-        elif node.service.feature_level and self._random.random() < _USERS_SHARE:
-            command = _user_command(self._random)
-        else:
-            command = random_command(self._random, self._keys, name.encode(), self._known, self._world.shape.large_share)
+        self._commands.level = node.service.feature_level
+        is_opening = self._uses_session and self._session is None
+        command = OpenSession() if is_opening else self._draw(name.encode())
         if command is not None:
-            self._write = self._new_write(command, name)
+            if self._session is not None:
+                assert not isinstance(command, Once)
+                self._serial += 1
+                command = Once(self._session, self._serial, command)
+            line = make_unique(self._commands.encode(command), name)
+            self._write = self._writes.begin(self.name, line, is_repeatable=self._session is not None)
+            self._command, self._began_at = command, self._world.clock.now
         self._send(node)
 
-    def _new_write(self, command: Simple, name: str) -> ClientWrite:
-        level = level_of(command)
-        if self._session is None or isinstance(command, Compact):
-            return self._writes.begin(self.name, make_unique(encode_command(command, level), name))
-        self._serial += 1
-        repeatable = encode_command(Once(self._session, self._serial, command), level)
-        return self._writes.begin(self.name, make_unique(repeatable, name), is_repeatable=True)
+    def _draw(self, value: bytes) -> Command | None:
+        """Draw a command, or None for a read of one node's state."""
+        random, keys = self._random, self._keys
+        is_large = random.random() < self._world.shape.large_share
+        [kind] = random.choices(list(_WEIGHTS), list(_WEIGHTS.values()))
+        if kind == "read":
+            return None
+        if kind == "any":
+            return self._commands.simple() if self._uses_session else self._commands.command()
+        if kind == "read several":
+            return Transaction((), tuple(map(GetRange, keys)))
+        if kind == "write several":
+            more_keys_count = random.choice(_MANY_KEYS_COUNTS) if is_large else 0
+            return SetMany((*((key, value) for key in keys), *((b"more%d" % number, b"") for number in range(more_keys_count))))
+        key = random.choice(keys)
+        value += b"-" * LARGE_VALUE_CHARACTERS if is_large else b""
+        return _compare_and_set(random, key, value, self._known.get(key)) if kind == "compare and set" else Set(key, value)
 
     def _send(self, node: SimulatedNode) -> None:
         self._process = node.running.process
@@ -273,27 +247,39 @@ class Client:
             world.pending_faults.write_acknowledged(leader)
         if not was_leader:
             world.marks.hit("a write went through a follower")
-        if isinstance(result, Transacted) and not result.succeeded and isinstance(result.results[0], GetDone):
+        if isinstance(result, Transacted) and not result.succeeded:
             world.marks.hit("a compare-and-set was refused")
-        if isinstance(result, Written) and result.changed_count > len(self._keys):
+        if isinstance(result, Written) and result.changed_count > len(self._keys) + len(_OTHER_KEYS):
             world.marks.hit("an entry wrote many keys")
-        if isinstance(result, Written) and isinstance(decode_command(write.command), Compact):
-            world.marks.hit("the history was compacted on request")
-        if attempt != self._attempt:
-            return
-        if isinstance(result, SessionOpened):
+        if attempt == self._attempt:
+            self._use_result(applied, self._command)
+            self._finish()
+
+    def _use_result(self, applied: Applied, command: Command) -> None:
+        marks, result = self._world.marks, applied.result
+        simple: Simple = command.command if isinstance(command, Once) else command
+        self._commands.applied(applied.index, command, result)
+        if isinstance(result, SessionOpened) and self._uses_session and self._session is None:
             self._session, self._serial = result.client, 0
+        elif isinstance(result, LeaseGranted) and not isinstance(command, Once):  # A repetition may return an older lease.
+            self._leases.promised(result.lease, self._began_at, result.ttl_seconds)
+        elif isinstance(result, Written) and isinstance(simple, Compact):
+            marks.hit("the history was compacted on request")
         elif isinstance(result, NotDone) and result.code in (UserChanged.code, UserNotFound.code):
-            world.marks.hit("a change of a user was refused")
-        elif isinstance(result, NotDone) and write.is_repeatable:
-            if result.code not in ("session_expired", "serial_expired"):
-                raise Violation("a valid command was refused", f"{write.command!r}: {result}")
-            world.marks.hit("a client's session expired")
-            self._session = None
-        self._finish()
+            marks.hit("a change of a user was refused")
+        elif isinstance(result, NotDone) and self._session is not None:
+            if result.code == "serial_reused":
+                raise Violation("a valid command was refused", f"{command}: {result}")
+            if result.code in ("session_expired", "serial_expired"):
+                marks.hit("a client's session expired")
+                self._session = None
 
     def _write_failed(self, failure: Failure, attempt: int, write: ClientWrite) -> None:
         error = failure.value
+        if isinstance(error, UpgradeNeeded) and self._world.shape.release_level == 1:
+            if attempt == self._attempt:
+                self._finish()
+            return
         self._world.marks.request_failed(error)
         if not isinstance(error, NotLeader | ProposalDropped | OutcomeUnknown):
             raise Violation("unexpected error of a write", repr(error)) from error

@@ -8,6 +8,7 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
+from msgspec.structs import replace
 from offline_samples import IDENTITY, MEMBERS, Made, entry, run, store_of
 
 from hraft.cli import recovery
@@ -179,6 +180,24 @@ def test_recover_of_what_this_store_does_not_know(tmp_path: Path) -> None:
     before = made.files()
     result = run("recover", made.path, str(tmp_path / "new"))
     assert (5, True, before) == (result.exit_code, "1 commands that this version does not support" in result.stderr, made.files())
+
+
+def test_recover_past_a_wrong_command(tmp_path: Path) -> None:
+    """It stops every node. `log verify` names it and the way out, which keeps the entries before and after it."""
+    made = Made(tmp_path / "node")
+    upgraded = Snapshot(made.last, 1, replace(MEMBERS, feature_level=1))
+    storage = Storage(LocalFileSystem(), made.path, IDENTITY.cluster_id)
+    storage.recover()
+    storage.write_snapshot(upgraded, store_of(made.last).snapshot())
+    storage.close()
+    made.add(b'{"op":"put","key":"a","value":"1"}', encode_command(Set(b"later", b"1")))
+    verified = run("log", "verify", made.path)
+    assert (1, True, True) == (verified.exit_code, "entry 21" in verified.stdout, "--skip-unsupported" in verified.stdout)
+    recovered = run("recover", "--skip-unsupported", made.path, str(tmp_path / "new"))
+    assert (0, True) == (recovered.exit_code, "skipping the unsupported command of entry 21" in recovered.stdout)
+    assert run("log", "replay", made.path).stdout == run("log", "replay", str(tmp_path / "new")).stdout
+    assert "later\t1" in run("log", "replay", str(tmp_path / "new")).stdout
+    assert 0 == run("log", "verify", str(tmp_path / "new")).exit_code
 
 
 def test_recover_while_a_node_runs(tmp_path: Path) -> None:

@@ -7,6 +7,7 @@ from hraft.errors import UpgradeNeeded
 from hraft.feature_level import FEATURE_LEVEL
 from hraft.kv.commands import (
     Delete,
+    DeleteRange,
     ExpireLeases,
     GrantLease,
     Once,
@@ -90,13 +91,53 @@ def test_a_put_that_keeps_an_ended_lease(store: KeyValueStore, level: int, expec
         assert [(key, record.value, record.lease) for key, record in each.range()] == ([(b"9", b"new", 0)] if not level else [])
 
 
-def test_a_snapshot_with_a_key_of_a_lease_that_does_not_exist() -> None:
-    """The first release wrote such snapshots, and could not read them."""
-    lines = [
-        b'{"store":2,"revision":3,"keys":1,"leases":0,"sessions":0,"events":0,"oldest_revision":3}',
-        b'{"key":"a","value":"new","create_revision":1,"mod_revision":3,"version":2,"lease":1}',
-    ]
-    assert KeyValueStore().restored(lines).get(b"a") == Record(b"new", 1, 3, 2, 0)
+RENAME = encode_command(Transaction(then=(DeleteRange(b"pending"), Put(b"active", b"1", lease=1))))
+
+
+def with_a_ttl(level: int) -> KeyValueStore:
+    """A store of a cluster with this feature level, in which the key `pending` has a time to live with lease 1."""
+    store = KeyValueStore()
+    store.use_feature_level(level)
+    store.apply(1, encode_command(Transaction(then=(Put(b"pending", b"1", ttl_seconds=60),)), level))
+    return store
+
+
+def test_a_renamed_key_keeps_its_time_to_live() -> None:
+    """The lease has no key for a moment, but it ends only if it has none after the transaction."""
+    store = with_a_ttl(FEATURE_LEVEL)
+    store.apply(2, RENAME)
+    assert [b"active"] == list(store.lease(1).keys)
+    expire(store, 1)
+    assert [] == store.range()
+
+
+def test_renaming_needs_feature_level_2() -> None:
+    """Members that run hraft 0.2 would end the lease. Other transactions with that lease do not wait for them."""
+    store = with_a_ttl(1)
+    attach = encode_command(Transaction(then=(Put(b"a", b"", lease=1), Put(b"b", b"", lease=1), DeleteRange(b"pending"))))
+    assert (2, 0) == (store.check(RENAME), store.check(attach))
+
+
+def test_a_key_whose_lease_does_not_exist_stays_until_the_level_is_raised() -> None:
+    """A log of level 1 must do what it did, also after a snapshot. All nodes repair the key at the same entry, and report it."""
+    store = with_a_ttl(1)
+    store.apply(2, RENAME)
+    increment = encode_command(Transaction(then=(Put(b"active", b"2", ignore_lease=True),)), 1)
+    for each in (store.restored(list(store.snapshot())), store):
+        assert [] == each.use_feature_level(1)
+        assert "key_not_found" == each.apply(3, increment).code
+        [repair] = each.use_feature_level(2)
+        assert "b'active' had lease 1" in repair
+        assert (Record(b"1", 2, 2, 1), 2) == (each.get(b"active"), each.revision)
+        assert each.apply(5, increment).succeeded
+
+
+def test_a_snapshot_of_the_first_release_with_a_lease_that_does_not_exist() -> None:
+    """Nodes that apply its log instead leave the key without a lease."""
+    header, key = b'{"store":2,"revision":1,"keys":1}', b'{"key":"a","value":"","create_revision":1,"mod_revision":1,"version":1'
+    store = KeyValueStore().restored([header, key + b',"lease":7}'])
+    assert 1 == len(store.use_feature_level(0))
+    assert Record(b"", 1, 1, 1) == store.get(b"a")
 
 
 def test_the_lease_of_a_key_with_a_time_to_live() -> None:

@@ -12,34 +12,13 @@ from unittest import mock
 
 import pytest
 
-from hraft.kv.commands import (
-    TO_THE_LAST,
-    CloseSession,
-    Command,
-    Compact,
-    Compare,
-    Delete,
-    DeleteRange,
-    ExpireLeases,
-    GetRange,
-    GrantLease,
-    Once,
-    OpenSession,
-    Put,
-    RevokeLease,
-    Set,
-    SetMany,
-    Simple,
-    Transaction,
-    encode_command,
-)
-from hraft.kv.results import LeaseGranted, SessionOpened, decode_result
-from tests.releases import RELEASES, unpack
+from hraft.kv.commands import Once, Put, Transaction, operations_of
+from hraft.kv.results import decode_result
+from hraft.simulation.random_commands import RandomCommands
+from tests.releases import RELEASES, unpack_source
 
 MODULES = ("hraft.limits", "hraft.kv.results", "hraft.kv.store")
 PRESENT = {name: import_module(name) for name in MODULES}
-KEYS = (b"a", b"a/b", b"a/c", b"b", b"c", b"\xff")
-OWNERS = ("", "ada", "web")
 LIMITS = {
     "history_events_count": 30,
     "history_bytes": 9000,
@@ -49,75 +28,9 @@ LIMITS = {
 }
 
 
-class Commands:
-    """Random commands. Most of them succeed, because they use the last leases and sessions."""
-
-    def __init__(self, seed: int, keeps_leases: bool) -> None:
-        self._chance = Random(seed)
-        self._keeps_leases = keeps_leases
-        self._leases = [1]
-        #: The last serial of each session.
-        self._sessions: dict[int, int] = {}
-        self._last_once: list[Once] = []
-
-    def created(self, result: object) -> None:
-        """Use a new lease or session from now on."""
-        if isinstance(result, LeaseGranted):
-            self._leases = [*self._leases[-2:], result.lease]
-        elif isinstance(result, SessionOpened):
-            self._sessions[result.client] = 0
-
-    def next(self) -> Command:
-        chance = self._chance
-        kind = chance.random()
-        if kind < 0.04 or not self._sessions:
-            return OpenSession(chance.choice(OWNERS))
-        client = chance.choice(list(self._sessions)[-7:])
-        if kind < 0.05:
-            return CloseSession(client)
-        if kind < 0.1 and self._last_once:
-            return chance.choice(self._last_once)
-        if kind < 0.5:
-            self._sessions[client] += chance.choice((1, 1, 2))
-            once = Once(client, self._sessions[client], self._simple())
-            self._last_once = [*self._last_once[-9:], once]
-            return once
-        return self._simple()
-
-    def _simple(self) -> Simple:
-        chance = self._chance
-        key, kind = chance.choice(KEYS), chance.random()
-        if kind < 0.1:
-            return Set(key, self._value())
-        if kind < 0.15:
-            return Delete(key)
-        if kind < 0.2:
-            return SetMany(tuple((each, self._value()) for each in chance.sample(KEYS, 2)))
-        if kind < 0.35:
-            return GrantLease(60, chance.choice(OWNERS))
-        if kind < 0.4:
-            return RevokeLease(chance.choice(self._leases))
-        if kind < 0.45:
-            return ExpireLeases(tuple(self._leases[: chance.randrange(3)]))
-        return Compact(chance.randrange(1, 400)) if kind < 0.47 else self._transaction()
-
-    def _transaction(self) -> Transaction:
-        chance = self._chance
-        first, second, *others = chance.sample(KEYS, len(KEYS))
-        target: Any = chance.choice(("version", "create_revision", "mod_revision", "lease"))
-        end = chance.choice((None, TO_THE_LAST))
-        compare = Compare(first, target, chance.choice(("=", "!=", "<", ">")), chance.randrange(3), end)
-        nested = Transaction((compare,), (self._put(others[0]),), (DeleteRange(others[0], None, True),))
-        reads = (GetRange(b"a", TO_THE_LAST, chance.choice((None, 2))), DeleteRange(second, None, chance.random() < 0.5))
-        return Transaction((compare,), (*map(self._put, others[1:]), nested, *reads), (self._put(first), reads[0]))
-
-    def _put(self, key: bytes) -> Put:
-        keeps_value, keeps_lease = self._chance.random() < 0.05, self._keeps_leases and self._chance.random() < 0.2
-        lease = 0 if keeps_lease else self._chance.choice((0, *self._leases))
-        return Put(key, self._value(), lease, self._chance.random() < 0.3, keeps_value, keeps_lease)
-
-    def _value(self) -> bytes:
-        return self._chance.choice((b"", b"1", b"\xfe", b"long" * 50))
+def keeps_a_lease(command: Any) -> bool:
+    simple = command.command if isinstance(command, Once) else command
+    return isinstance(simple, Transaction) and any(isinstance(each, Put) and each.ignore_lease for each in operations_of(simple))
 
 
 def modules_of(folder: Path) -> dict[str, Any]:
@@ -142,9 +55,9 @@ def store_of(modules: dict[str, Any], slice_keys_count: int) -> Any:
 
 @pytest.fixture(scope="module", params=RELEASES)
 def released(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
-    modules = modules_of(unpack(request.param, "hraft", tmp_path_factory.mktemp("release")))
+    modules = modules_of(unpack_source(request.param, tmp_path_factory.mktemp("release")))
     assert modules["hraft.limits"] is not PRESENT["hraft.limits"]
-    return modules
+    return {**modules, "level": RELEASES[request.param].feature_level}
 
 
 @pytest.mark.scenario("O15")
@@ -158,11 +71,18 @@ def test_each_command_does_the_same(released: dict[str, Any], slice_keys_count: 
     with mock.patch.object(released["hraft.limits"], "LEASE_SLICE_KEYS_COUNT", slice_keys_count, create=True):
         for seed in range(10):
             old, new = store_of(released, slice_keys_count), store_of(PRESENT, slice_keys_count)
-            # In these steps, hraft 0.1.0 keeps a lease that has ended, and cannot read its own snapshot.
-            commands = Commands(seed, keeps_leases=slice_keys_count > 1)
+            level = released["level"]
+            new.use_feature_level(level)
+            commands = RandomCommands(Random(seed), level=level)
             for index in range(1, 500):
-                line = encode_command(commands.next())
+                command = commands.command()
+                if level == 0 and slice_keys_count == 1 and keeps_a_lease(command):
+                    continue  # In these steps, hraft 0.1.0 keeps a lease that has ended, and cannot read its own snapshot.
+                line = commands.encode(command)
                 result = encode_new(new.apply(index, line))
                 assert encode_old(old.apply(index, line)) == result, (seed, index, line)
-                commands.created(decode_result(result))
-            assert list(new.snapshot()) == list(new.restored(old.snapshot()).snapshot())
+                commands.applied(index, command, decode_result(result))
+                if index % 50 == 0:  # As a node that is upgraded: it must stay equal to those that are not.
+                    assert list(new.snapshot()) == list(new.restored(old.snapshot()).snapshot())
+                    new = new.restored(old.snapshot())
+                    assert [] == new.use_feature_level(level)

@@ -22,7 +22,7 @@ from hraft.auth.users import hash_token, line_of
 from hraft.cli import main
 from hraft.feature_level import FEATURE_LEVEL
 from hraft.kv.users import User
-from tests.releases import RELEASES, ask, contents, keys, unpack
+from tests.releases import RELEASES, ask, contents, keys, unpack_data, unpack_source
 
 
 def run(*words: str) -> str:
@@ -45,7 +45,7 @@ def known(expected: Any, found: Any) -> Any:
 @pytest.mark.parametrize("release", RELEASES)
 def test_data_of_a_release(cluster: Cluster, release: str) -> None:
     """It is whole, also if keys have a lease that has ended, which hraft 0.1.0 writes, but cannot read."""
-    folder = unpack(release, "data", cluster.folder / "data")
+    folder = unpack_data(release, cluster.folder / "data")
     expected = json.loads((folder / "expected.json").read_text("utf-8"))
     token, killed, ended_lease = expected["token"], expected["killed"], expected["ended_lease"]
     for kv in ended_lease["kvs"]:
@@ -77,6 +77,26 @@ def test_data_of_a_release(cluster: Cluster, release: str) -> None:
     basic = {"Authorization": "Basic " + b64encode(f"{user}:{password}".encode()).decode()}
     assert user == nodes[0].ask("GET", "/v1/user", headers=basic).json()["user"]
     wait_until(lambda: ask(removed, token, "GET", "/status")[1].get("removed_index"), "the removed member knows it")
+
+
+@pytest.mark.scenario("O15")
+def test_renamed_keys_of_release_2(cluster: Cluster) -> None:
+    """Their leases are gone. The log does what it did, and then the keys lose their lease, with a warning for each."""
+    folder = unpack_data("0.2.0", cluster.folder / "data")
+    expected = json.loads((folder / "expected.json").read_text("utf-8"))
+    stored, names = expected["renamed"], ("in the snapshot", "in the log")
+    for kv in stored["kvs"]:
+        if kv["key"] in names:
+            assert kv["lease"] not in (None, *(lease["id"] for lease in stored["leases"]))
+            kv["lease"] = None
+    assert "valid" in run("log", "verify", str(folder / "renamed"))
+    node = cluster.node("--id", "d", "--auth", f"file:{folder / 'users'}", *PATIENT)
+    node.directory = folder / "renamed"
+    node.start().wait_until_started()
+    for name in names:
+        node.wait_for_log(f"the key b'{name}' had lease")
+    assert stored == known(stored, contents(node, expected["token"]))
+    assert "eve" in str(ask(node, expected["token"], "GET", "/v1/users"))
 
 
 class Clients:
@@ -126,7 +146,7 @@ def replace(node: Node, release: Path | None) -> None:
 @pytest.mark.parametrize("release", RELEASES)
 def test_upgrade_node_by_node(cluster: Cluster, release: str, tmp_path: Path) -> None:
     """Clients write all the time, and lose nothing. Before the last node is upgraded, the others can go back."""
-    old = cluster.release = unpack(release, "hraft", tmp_path / "release")
+    old = cluster.release = unpack_source(release, tmp_path / "release")
     first, second, last = nodes = cluster.start(3, *PATIENT, "--snapshot-entries", "20")
     old_level = first.status().get("feature_level", 0)
     with Clients(nodes) as clients:
@@ -160,10 +180,9 @@ def test_upgrade_node_by_node(cluster: Cluster, release: str, tmp_path: Path) ->
 
 
 @pytest.mark.scenario("O15")
-@pytest.mark.parametrize("release", RELEASES)
-def test_users_of_the_cluster_need_all_members(cluster: Cluster, release: str, tmp_path: Path) -> None:
+def test_users_of_the_cluster_need_all_members(cluster: Cluster, tmp_path: Path) -> None:
     """An earlier release would skip them, and let removed users in. It can still read backups without users."""
-    old = cluster.release = unpack(release, "hraft", tmp_path / "release")
+    old = cluster.release = unpack_source("0.1.0", tmp_path / "release")
     users, secret = tmp_path / "users", tmp_path / "secret"
     for path, data in ((users, line_of(User("root", "admin", tokens=(hash_token("root"),)))), (secret, b"root")):
         path.touch(0o600)

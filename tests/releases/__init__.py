@@ -1,9 +1,7 @@
 """Earlier releases of hraft, each with data that it wrote. Every later version opens the data, and works beside the release.
 
-`python -m tests.releases 0.2.0 v0.2.0` adds a release, from its commit or tag:
-
-    0.2.0/hraft.tar.xz    the release itself: `hraft/` and `twisted/`
-    0.2.0/data.tar.xz     data directories, a backup, the users, and expected.json with what is stored
+To add a release, enter its commit into RELEASES, and run `python -m tests.releases 0.2.0`. This writes `0.2.0/data.tar.xz`: data
+directories, a backup, the users, and expected.json with what is stored. The code of a release comes from the history of git.
 
 `tests/process/test_process_releases.py` uses all of them.
 """
@@ -11,23 +9,53 @@
 from __future__ import annotations
 
 import http.client
+import io
 import json
+import os
+import subprocess
 import tarfile
 from base64 import b64decode
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import quote
+
+import pytest
 
 if TYPE_CHECKING:
     from tests.process.cluster import Node
 
 FOLDER = Path(__file__).parent
-RELEASES = tuple(sorted(path.name for path in FOLDER.iterdir() if (path / "data.tar.xz").exists()))
 
 
-def unpack(release: str, name: str, target: Path) -> Path:
-    """Unpack `hraft` or `data` of a release, and return the directory."""
-    with tarfile.open(FOLDER / release / f"{name}.tar.xz") as archive:
+class Release(NamedTuple):
+    commit: str
+    feature_level: int
+
+
+RELEASES = {"0.1.0": Release("6b425c5722b9", 0), "0.2.0": Release("2eed63978d82", 1)}
+
+
+def unpack_source(release: str, target: Path) -> Path:
+    """Unpack `hraft/` and `twisted/` of a release, and return the directory.
+
+    Without the history, as in a source distribution, skip the test. With HRAFT_NEEDS_HISTORY=1, which CI sets, fail.
+    """
+    command = ["git", "archive", RELEASES[release].commit, "hraft", "twisted"]
+    try:
+        archive = subprocess.run(command, cwd=FOLDER.parent.parent, capture_output=True, check=True).stdout
+    except (OSError, subprocess.CalledProcessError):
+        end = pytest.fail if os.environ.get("HRAFT_NEEDS_HISTORY") else pytest.skip
+        end(f"release {release} is not in the history of this checkout: clone the whole repository with git")
+    return _unpack(archive, target)
+
+
+def unpack_data(release: str, target: Path) -> Path:
+    """Unpack the data that a release wrote, and return the directory."""
+    return _unpack((FOLDER / release / "data.tar.xz").read_bytes(), target)
+
+
+def _unpack(packed: bytes, target: Path) -> Path:
+    with tarfile.open(fileobj=io.BytesIO(packed)) as archive:
         archive.extractall(target, filter="data") if hasattr(tarfile, "data_filter") else archive.extractall(target)
     return target
 

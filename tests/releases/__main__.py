@@ -1,4 +1,4 @@
-"""Write the archives of a release: `python -m tests.releases NAME COMMIT`."""
+"""Write the data of a release: `python -m tests.releases NAME`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from urllib.parse import quote
 
 from tests.chaos.ports import free_ports
 from tests.process.cluster import Cluster, Node, wait_until
-from tests.releases import FOLDER, ask, contents, unpack
+from tests.releases import FOLDER, RELEASES, ask, contents, unpack_source
 
 YEAR_SECONDS = 365 * 24 * 3600
 PASSWORD = "correct horse"
@@ -38,7 +38,7 @@ class Writer:
         self._users = folder / "users"
         self._token = ""
 
-    def write(self) -> None:
+    def write(self, feature_level: int) -> None:
         self._hraft("users", "add", str(self._users), "ada", "--role", "admin", stdin=f"{PASSWORD}\n")
         self._hraft("users", "add", str(self._users), "web", "--role", "write", "--write", "web/", "--no-password")
         self._token = self._hraft("users", "token", str(self._users), "ada").strip()
@@ -46,6 +46,8 @@ class Writer:
         expected["users"] = self._hraft("users", "list", str(self._users), "--json").splitlines()
         self._write_node(expected)
         self._write_ended_lease(expected)
+        if feature_level:
+            self._write_renamed(expected)
         (self._folder / "expected.json").write_text(json.dumps(expected, indent=1))
 
     def _write_node(self, expected: dict[str, Any]) -> None:
@@ -145,6 +147,30 @@ class Writer:
         kept = [kv["key"] for kv in expected["ended_lease"]["kvs"] if kv["lease"]]
         print(f"{len(kept)} keys have a lease that has ended. With hraft 0.1.0, repeat this if there are none.")
 
+    def _write_renamed(self, expected: dict[str, Any]) -> None:
+        """Write users of the cluster and keys with a ttl. Rename one such key before a snapshot, and one after it.
+
+        In hraft 0.2.0, their leases end. Then a put that keeps the lease is refused, on which later revisions depend.
+        """
+        node = self._start("d", "--snapshot-entries", "40")
+        self._ask(node, "POST", "/v1/users", {"user": "eve", "role": "read", "password": PASSWORD})
+        self._ask(node, "PUT", f"/v1/kv/expiring?ttl={YEAR_SECONDS}", "1")
+        for name in ("in the snapshot", "in the log"):
+            lease = self._ask(node, "PUT", f"/v1/kv/pending?ttl={YEAR_SECONDS}", "1")["lease"]
+            rename = [{"delete": {"key": "pending"}}, {"put": {"key": name, "value": "1", "lease": lease}}]
+            self._ask(node, "POST", "/v1/txn", {"then": rename})
+            while not any((node.directory / "snapshots").glob("*.jsonl")):
+                self._ask(node, "PUT", "/v1/kv/filler", "1")
+        for name in ("in the snapshot", "in the log"):
+            ask(node, self._token, "POST", "/v1/txn", {"then": [{"put": {"key": name, "value": "2", "ignore_lease": True}}]})
+        revision = self._ask(node, "PUT", "/v1/kv/balance", "90")["revision"]
+        unchanged = {"key": "balance", "target": "mod_revision", "mod_revision": revision}
+        self._ask(node, "POST", "/v1/txn", {"compare": [unchanged], "then": [{"put": {"key": "balance", "value": "50"}}]})
+        self._ask(node, "POST", "/v3/kv/compaction", {"revision": revision})
+        expected["renamed"] = contents(node, self._token)
+        node.terminate()
+        self._keep(node, "renamed")
+
     def _start(self, name: str, *options: str, join: list[Node] | None = None) -> Node:
         secret = self._cluster.folder / "secret"
         secret.write_text(self._token)
@@ -169,20 +195,17 @@ class Writer:
         return str(subprocess.run(command, env=environment, cwd=self._release, check=True, **pipes).stdout)
 
 
-def main(name: str, commit: str) -> None:
+def main(name: str) -> None:
     target = FOLDER / name
     target.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory() as temporary:
         place = Path(temporary)
-        source = subprocess.run(["git", "archive", commit, "hraft", "twisted"], check=True, stdout=subprocess.PIPE).stdout
-        packed = subprocess.run(["xz", "-9e"], input=source, check=True, stdout=subprocess.PIPE).stdout
-        (target / "hraft.tar.xz").write_bytes(packed)
         data = place / "data"
         data.mkdir()
         (place / "nodes").mkdir()
         cluster = Cluster(place / "nodes")
         try:
-            Writer(unpack(name, "hraft", place / "release"), data, cluster).write()
+            Writer(unpack_source(name, place / "release"), data, cluster).write(RELEASES[name].feature_level)
         finally:
             cluster.close()
         with tarfile.open(target / "data.tar.xz", "w:xz", preset=9) as archive:

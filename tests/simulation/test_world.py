@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from unittest import TestCase, mock
 
+from hraft.feature_level import FEATURE_LEVEL
 from hraft.simulation.node import Observer
 from hraft.simulation.shape import draw_shape
 from hraft.simulation.trace import Violation
@@ -12,7 +13,7 @@ from hraft.simulation.world import World
 
 class WorldTests(TestCase):
     def setUp(self) -> None:
-        self.world = World(draw_shape(1, nodes_count=3, kinds=(), is_upgraded=False))
+        self.world = World(draw_shape(1, nodes_count=3, kinds=(), release_level=FEATURE_LEVEL))
         self.observer = mock.create_autospec(Observer, instance=True)
         self.world.observers.append(self.observer)
         self.world.form()
