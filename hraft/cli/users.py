@@ -17,7 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from hraft import limits
-from hraft.auth.users import edit_users, hash_of, hash_password, hash_token, new_token, read_users
+from hraft.auth.users import edit_users, hash_of, hash_password, hash_token, new_token, read_users, with_role
 from hraft.cli.keys import bytes_of
 from hraft.cli.log import offline
 from hraft.cli.printing import complain, field, shown
@@ -99,7 +99,7 @@ def _checked_rules(name: str, role: Role, written: Iterable[str], read: Iterable
     if role == "read" and written:
         raise BadUserFile("--role read cannot have --write: omit it, or use --role write")
     if "" in written:
-        raise BadUserFile("an empty --write allows all keys; pass a prefix, or omit --write to allow all keys")
+        raise BadUserFile("an empty --write allows all keys; pass a prefix, or leave the user without limits")
     return (*(Rule(bytes_of(each), "write") for each in written), *(Rule(bytes_of(each), "read") for each in read)) or None
 
 
@@ -162,16 +162,29 @@ def add(session: Session, file: str | None, name: str, role: Role, written: Any,
 @_role
 @_written
 @_read
+@click.option("--all-keys", is_flag=True, help="Let the role apply to all keys.")
 @pass_session
 @offline
-def change(session: Session, file: str | None, name: str, role: Role, written: Any, read: Any) -> None:
-    """Replace the role and the keys of user NAME. The password and the tokens remain."""
+def change(session: Session, file: str | None, name: str, role: Role, written: Any, read: Any, all_keys: bool) -> None:
+    """Change the role of user NAME. The password and the tokens remain.
+
+    --read and --write replace its keys. Without them, a user who is limited to some keys stays so, unless it becomes an admin.
+    """
     rules = _checked_rules(name, role, written, read)
+    if all_keys and rules is not None:
+        raise BadUserFile("--all-keys cannot be combined with --read or --write: omit one of them")
+    keeps_keys = rules is None and not all_keys and role != "admin"
     if file is None:
-        _change_cluster(session, name, "changed", "PATCH", _path(name), {"role": role, "keys": _documents(rules)})
-        return
-    _change(file, name, lambda user: replace(user, role=role, rules=rules))
-    session.printing.line(f"{file}: changed {name}")
+        before = _cluster_user(session, name) if keeps_keys else {}
+        document = {"role": role} if keeps_keys else {"role": role, "keys": _documents(rules)}
+        _change_cluster(session, name, "changed", "PATCH", _path(name), document)
+        is_still_limited = before.get("keys") is not None
+    else:
+        _change(file, name, lambda user: with_role(user, role) if keeps_keys else replace(user, role=role, rules=rules))
+        session.printing.line(f"{file}: changed {name}")
+        is_still_limited = keeps_keys and read_users(file)[name].rules is not None
+    if is_still_limited:
+        complain(f"hraft: {name} is still limited to the same keys; change them with --read, --write or --all-keys")
 
 
 @users.command("remove")
@@ -180,7 +193,10 @@ def change(session: Session, file: str | None, name: str, role: Role, written: A
 @pass_session
 @offline
 def remove(session: Session, file: str | None, name: str) -> None:
-    """Remove user NAME. The user's leases and sessions expire."""
+    """Remove user NAME. The user's leases and sessions expire.
+
+    A user can be both in the cluster and in the file of a node. It can log in until it is removed from both.
+    """
     if file is None:
         _change_cluster(session, name, "removed", "DELETE", _path(name))
         return
@@ -197,7 +213,7 @@ def remove(session: Session, file: str | None, name: str) -> None:
 @pass_session
 @offline
 def passwd(session: Session, file: str | None, name: str) -> None:
-    """Change the password of user NAME. Reads it from a prompt or stdin, or for FILE from --password-file."""
+    """Change the password of user NAME. Reads it from a prompt or stdin, or for FILE from --password-file. Tokens stay valid."""
     if file is None:
         _change_cluster(session, name, "changed the password of", "PATCH", _path(name), {}, has_password=True)
         return
@@ -210,7 +226,7 @@ def passwd(session: Session, file: str | None, name: str) -> None:
 @users.command("token")
 @_file
 @_name
-@click.option("--revoke", is_flag=True, help="Revoke all tokens of the user.")
+@click.option("--revoke", is_flag=True, help="Revoke all tokens of the user. Its password stays valid.")
 @pass_session
 @offline
 def token(session: Session, file: str | None, name: str, revoke: bool) -> None:
@@ -303,6 +319,12 @@ async def _send(client: Client, method: str, path: str, document: object = None)
         if error.code != "user_not_found":
             raise
         raise KeyNotFound(error.detail, error.code, error.status, error.members) from error
+
+
+def _cluster_user(session: Session, name: str) -> dict[str, Any]:
+    """Return the document of a user of the cluster; an empty one if there is none."""
+    listed = session.run(lambda client: _send(client, "GET", "/v1/users"))["users"]
+    return next((user for user in listed if user["user"] == name and not user["is_in_file"]), {})
 
 
 def _change_cluster(

@@ -179,7 +179,7 @@ class TestCluster:
         assert [401, 200] == [site.login("bob", password) for password in ("sesame street", "open sesame")]
         say("password", "bob", stdin=b"s\xe9same street\n")
         assert is_password(b"s\xe9same street", site.node.state_machine.users["bob"].password or "")
-        assert "changed bob\n" == say("change", "bob", "--role", "read")
+        assert "changed bob\n" == say("change", "bob", "--role", "read", "--all-keys")
         token = say("token", "bob").strip()
         assert "bob\tread\tall\tyes\t1\tcluster" in say("list").splitlines()
         assert 200 == site.ask("GET", "/v1/kv/web/a", Authorization=f"Bearer {token}").status
@@ -188,6 +188,27 @@ class TestCluster:
         assert "removed bob\n" == say("remove", "bob")
         say("remove", "bob", code=1)
         assert {} == site.node.state_machine.users
+
+    @pytest.mark.parametrize(
+        ("words", "rules"),
+        [
+            (("--role", "read"), (Rule(b"web/", "read"),)),
+            (("--role", "write"), (Rule(b"web/", "write"),)),
+            (("--role", "read", "--read", "a/"), (Rule(b"a/", "read"),)),
+            (("--role", "write", "--all-keys"), None),
+            (("--role", "admin"), None),
+        ],
+    )
+    def test_only_an_explicit_change_gives_more_keys(self, file: str, words: tuple[str, ...], rules: Any) -> None:
+        """In the cluster and in a file. The command says so if the limits remain."""
+        site = SharedUsers()
+        for where in ((), (file,)):
+            ask(SiteClient(site), "users", "add", *where, "bob", "--role", "write", "--write", "web/", "--no-password")
+            result, _ = ask(SiteClient(site), "users", "change", *where, "bob", *words)
+            bob = (read_users(file) if where else site.node.state_machine.users)["bob"]
+            assert (0, words[1], rules) == (result.exit_code, bob.role, bob.rules)
+            assert (rules is not None and len(words) == 2) == ("still limited" in result.stderr)
+        assert "cannot be combined" in run("change", file, "bob", "--role", "read", "--read", "a/", "--all-keys", code=2)
 
     def test_users_of_a_file_move(self, file: str) -> None:
         """All at once, with their passwords and tokens; it can be repeated, and never changes a user of the cluster."""
