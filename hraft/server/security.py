@@ -192,7 +192,6 @@ class ClusterUsers:
             self._node.confirm_read().addCallbacks(lambda _: True, lambda _: False).addCallback(self._caught_up)
 
     def _caught_up(self, is_confirmed: bool) -> None:
-        self.applied()  # A read may be answered before the observers are notified.
         waiting, self._waiting = self._waiting, []
         if not is_confirmed:  # The next read would most likely take as long, and fail, too.
             waiting, self._next = waiting + self._next, []

@@ -41,6 +41,18 @@ class ObserverTests(SynchronousTestCase):
         for each in looking:
             self.assertEqual((20, 20, sorted(each.revisions)), (each.revision, each.revisions[-1], each.revisions))
 
+    def test_observers_are_notified_before_reads_are_answered(self) -> None:
+        """A new watch sends pending changes to all others. Those of a user who was just removed must have ended by then."""
+        cluster = Cluster().bootstrap(3)
+        late = cluster.followers()[0]
+        looking = RecordingObserver(late)
+        cluster.network.lets_pass = lambda envelope: envelope.to != late.node_id
+        cluster.write("a", "1")
+        reading = late.service.confirm_read().addCallback(lambda _: looking.revisions[-1:])
+        cluster.run(0.05)
+        cluster.network.lets_pass = lambda envelope: True
+        self.assertEqual([1], cluster.wait_for(reading).value)
+
     def test_observers_are_notified_of_leadership_changes(self) -> None:
         """When one begins and when it ends, for what only a leader may do; and at once of the one that has begun already."""
         cluster = Cluster().bootstrap(3)

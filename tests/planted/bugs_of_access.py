@@ -257,9 +257,9 @@ ACCESS = (
     bug(
         "O21b",
         "a login uses the users from before its read",
-        "server/security",
-        "        self.applied()  #",
-        "        pass  #",
+        "node/runtime",
+        "        self._observers.applied()\n",
+        "        self.reads.applied(applier.applied_id.index)\n        self._observers.applied()\n",
         unseen=_NO_WEB,
     ),
     bug(

@@ -207,12 +207,12 @@ class TestClusterUsers:
         assert [[LoginNeeded], ["ada"]] == [early, late]
 
     def test_node_that_lags_behind_catches_up_before_a_login(self, reported: Reported) -> None:
-        """The user may have been removed. Those in its own file do not wait. A read ends before observers are notified."""
+        """The user may have been removed. Those in its own file do not wait."""
         self.add_ada(reported)
         reported.age_seconds = 9.0
         waiting = [self.login("ada"), self.login("ada")]
         assert ([[], []], "root", 1) == (waiting, self.login("file"), len(reported.reads))
-        reported.store.apply(2, encode_command(RemoveUser("ada"), FEATURE_LEVEL))
+        reported.apply(2, RemoveUser("ada"))
         reported.answer_reads()
         assert [[LoginNeeded]] * 2 == waiting
 
