@@ -59,6 +59,7 @@ def test_a_disk_from_a_backup_is_replaced(cluster: Cluster) -> None:
     node.directory = backup
     for _ in range(2):
         assert node.start().wait_for_exit() == 78
+        assert "`hraft members replace n2`" in node.log_of_process()
     assert "run `hraft members replace n2`, and start it with an empty one" in node.log().splitlines()[-1]
     recover = [sys.executable, "-m", "hraft", "recover", str(backup), str(cluster.folder / "recovered")]
     done = subprocess.run(recover, capture_output=True, text=True, timeout=120)
