@@ -31,7 +31,6 @@ APPLY_TURN_ENTRIES_COUNT = 2_000
 SNAPSHOT_RETRY_SECONDS = 10.0
 #: Entries that are kept in addition while a follower needs them: one that receives a snapshot also needs what was written since.
 NEEDED_ENTRIES_COUNT = 400_000
-NEEDED_BYTES = 256 * 1024 * 1024
 
 
 class Applier:
@@ -272,7 +271,8 @@ class Compaction:
         if self._is_stopped or snapshot.index <= node.status().snapshot_index:
             return None
         first_index = node.first_index_to_keep(policy.kept_entries_count, policy.kept_bytes, snapshot.index)
-        needed_index = node.first_index_needed(snapshot.index, NEEDED_ENTRIES_COUNT, NEEDED_BYTES)
+        needed_bytes = self._environment.precautions.needed_log_bytes
+        needed_index = node.first_index_needed(snapshot.index, NEEDED_ENTRIES_COUNT, needed_bytes)
         node.compacted(snapshot, min(first_index, needed_index))
         self._events.snapshot_taken(snapshot)
         # The core keeps more entries if they are not yet persisted.
