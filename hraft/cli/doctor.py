@@ -643,7 +643,11 @@ _REPORTED: Final = ("/v1/status", "/v1/cluster", "/readyz?verbose", "/livez?verb
 
 async def report_of(client: Client, looks: Sequence[Look]) -> dict[str, dict[str, Any]]:
     """Return the responses of all nodes that respond, by node and path."""
-    return {look.name: {path: await _response(client, look.url, path) for path in _REPORTED} for look in looks if look.status}
+    report = {}
+    for look in looks:  # Python 3.10 has no `await` in nested comprehensions.
+        if look.status:
+            report[look.name] = {path: await _response(client, look.url, path) for path in _REPORTED}
+    return report
 
 
 async def _response(client: Client, url: str, path: str) -> Any:
