@@ -39,7 +39,10 @@ BACKUP_FAILED: Final = "backup_failed"
 ADVICE: Final[dict[AlarmKind, str]] = {
     DISK_FULL: "free disk space on this node; writes are accepted again automatically",
     QUOTA_EXCEEDED: "delete keys, or restart the nodes one by one with more memory and a higher --quota-mib",
-    STATE_DIFFERS: "stop these members, run `hraft members replace` for each, and start them with empty data directories",
+    STATE_DIFFERS: (
+        "acknowledged writes may exist only on these members: stop them, keep their data directories, and find such writes with "
+        "`hraft log replay`; then run `hraft members replace` for each, and start them with empty data directories"
+    ),
     USERS_OUTDATED: "correct the user file; until then, removed users keep their access, and the node does not start again",
     USERS_MISSING: "restart these members with --auth, as the others",
     DATA_LOST: "stop these members, run `hraft members replace` for each, and start them with empty data directories",
