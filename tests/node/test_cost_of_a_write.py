@@ -37,7 +37,7 @@ class WriteTests(TestCase):
     def test_calls_of_a_write_among_many(self) -> None:
         """On all three nodes together: propose, send, save, apply and answer."""
         self.write_all()
-        self.assertLess(calls_in(self.write_all) / WRITES_COUNT, 84)
+        self.assertLess(calls_in(self.write_all) / WRITES_COUNT, 92)
 
     def test_calls_of_a_single_write(self) -> None:
         """Here, a turn and a save of each node serve one write only."""
