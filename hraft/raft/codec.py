@@ -18,6 +18,8 @@ from hraft.raft.types import Configuration, Entry, EntryKind, Snapshot
 
 #: As a number, because `b"\n" in command` first tries to convert the bytes to a number, and the exception costs 110 ns.
 _LINE_END = ord("\n")
+#: hraft 0.2 on Python 3.10 wrote this into configurations, instead of omitting it.
+_NO_REPLICAS = b',"replicas":[]'
 _COMMAND_LINE = b'{"index":%d,"term":%d,"kind":"command","command":%b}\n'
 
 _Position = Annotated[int, msgspec.Meta(ge=1, le=2**63 - 1)]
@@ -84,6 +86,8 @@ def decode_entry(line: bytes) -> Entry:
     if record.kind is EntryKind.CONFIGURATION and configuration is None:
         raise BadMessage(f"a configuration entry without its configuration: {_shown(line)}")
     entry = new_entry(record.index, record.term, record.kind, record.command, configuration)
+    if configuration is not None and entry.line == line.replace(_NO_REPLICAS, b""):
+        entry = Entry(record.index, record.term, record.kind, line, configuration)
     # Also refuses a newline inside the command: the only one is at the end.
     if entry.line != line or line.find(b"\n") != len(line) - 1:
         raise BadMessage(f"an entry that is not in canonical form, {_shown(entry.line)}: {_shown(line)}")
@@ -171,7 +175,7 @@ def decode_snapshot(data: bytes) -> Snapshot:
     """Raises BadMessage for anything that `encode_snapshot` would not produce, and FormatUnknown for a later feature level."""
     record = _decode(_snapshots, data, "a snapshot's description")
     snapshot = Snapshot(record.index, record.term, _configuration(record.configuration, data))
-    return _checked(snapshot, encode_snapshot(snapshot), data)
+    return _checked(snapshot, encode_snapshot(snapshot), data.replace(_NO_REPLICAS, b""))
 
 
 def _configuration(record: _Configuration, data: bytes) -> Configuration:

@@ -276,3 +276,11 @@ def test_any_empty_tuple_of_replicas_is_omitted() -> None:
     for empty in (tuple(name for name in ()), Other()):
         configuration = Configuration({"node0": "localhost:12000"}, replicas=empty)
         assert CONFIGURATION == new_entry(1, 1, EntryKind.CONFIGURATION, configuration=configuration).line
+
+
+def test_configurations_that_release_2_wrote_on_python_3_10() -> None:
+    """Its log and its snapshots must open. The entry keeps its bytes, so that all logs stay equal."""
+    line = CONFIGURATION.replace(b'"removed":[]', b'"removed":[],"replicas":[]')
+    entry = codec.decode_entry(line)
+    assert (line, codec.decode_entry(CONFIGURATION).configuration) == (entry.line, entry.configuration)
+    assert entry.configuration == codec.decode_snapshot(line.replace(b'"kind":"configuration",', b"").strip()).configuration
