@@ -9,7 +9,7 @@ import os
 import time
 from collections.abc import Callable, Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 from cryptography import x509
 from OpenSSL import SSL, crypto
@@ -29,9 +29,6 @@ from hraft.net.certificates import (
 )
 from hraft.net.tls_errors import CERTIFICATE_ERRORS, explain, is_rejected_handshake
 
-if TYPE_CHECKING:
-    from hraft.net.tls_connection import SecuredConnection
-
 #: New connections check whether the certificate files have changed, at most this often.
 CERTIFICATE_LOOK_SECONDS = 5.0
 #: How often a timer checks the same, and whether a certificate expires soon.
@@ -43,7 +40,20 @@ CERTIFICATE_WARNING_INTERVAL_SECONDS = 24 * 3600.0
 # --- contexts ---------------------------------------------------------------------------------------
 #
 # All contexts require TLS 1.2 or later and forward secrecy, and do not resume sessions. All connections with the same credentials
-# share a context. The state of a single connection is its `app_data`, a `SecuredConnection`.
+# share a context. The state of a single connection is its `app_data`, a `Handshake`.
+
+
+class Handshake(Protocol):
+    """What the callbacks of OpenSSL read from a connection, and report to it."""
+
+    #: The host that a client connects to; None on the server.
+    host: str | None
+    #: Why the other end was rejected, or empty.
+    objection: str
+    is_host_verified: bool
+
+    def hands_shaken(self) -> None:
+        """Record that the handshake is complete."""
 
 
 #: Ephemeral keys and authenticated encryption only. TLS 1.3 has no others.
@@ -113,7 +123,7 @@ def _verify(
 
 def _is_acceptable(connection: SSL.Connection, certificate: crypto.X509, error: int, depth: int, is_good: int) -> bool:
     """Verify one certificate of the chain. Called by OpenSSL. Must not raise, because Twisted would not handle the exception."""
-    handshake: SecuredConnection = connection.get_app_data()
+    handshake: Handshake = connection.get_app_data()
     if not is_good:
         handshake.objection = CERTIFICATE_ERRORS.get(error, f"the certificate was rejected (X509_V_ERR {error})")
         return False
@@ -134,7 +144,7 @@ def _is_nodes(connection: SSL.Connection, certificate: crypto.X509, error: int, 
     if not _is_acceptable(connection, certificate, error, depth, is_good):
         return False
     if depth == 0:
-        handshake: SecuredConnection = connection.get_app_data()
+        handshake: Handshake = connection.get_app_data()
         try:
             handshake.objection = objection_to_node(certificate.to_cryptography())
         except Exception:  # an odd certificate, which is not worth more words
@@ -145,7 +155,7 @@ def _is_nodes(connection: SSL.Connection, certificate: crypto.X509, error: int, 
 
 def _progress(connection: SSL.Connection, where: int, _: int) -> None:
     if where & SSL.SSL_CB_HANDSHAKE_DONE:
-        handshake: SecuredConnection = connection.get_app_data()
+        handshake: Handshake = connection.get_app_data()
         handshake.hands_shaken()
 
 
