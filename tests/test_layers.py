@@ -36,6 +36,8 @@ MAY_IMPORT: dict[str, tuple[str, ...]] = {
     "simulation": (*BASE, "raft", "kv", "storage", "peers.interface", "node", "server.lease_expiry"),
     "testing": ("old_names", "simulation", "server.node_process"),
 }
+#: The imports that may close a cycle, under TYPE_CHECKING only: a client makes leases, locks and mirrors, which use their client.
+CYCLES = {("client.leases", "client.client"), ("client.locks", "client.client"), ("client.mirror", "client.client")}
 PURE = {"raft", "kv"}
 FORBIDDEN_IN_PURE = {"twisted", "time", "random", "os", "socket", "threading", "datetime", "asyncio", "logging", "uuid"}
 
@@ -102,11 +104,14 @@ def test_pure_packages_are_functions_of_their_inputs() -> None:
 
 
 def test_no_import_cycles() -> None:
-    """Inside a package neither, so that each module can be understood after those it imports."""
-    graph = {
-        module: sorted({name.removeprefix("hraft.") for name in _imports(path, False) if name.startswith("hraft.")} - {module})
-        for module, path in MODULES.items()
-    }
+    """Neither inside a package nor under TYPE_CHECKING, so that each module can be understood after those it imports."""
+    graph = {}
+    for module, path in MODULES.items():
+        # The package itself imports the public names only for type checkers, and on first use.
+        every = _imports(path, with_type_checking=module != "__init__")
+        counted = {name for name in every if (module, name.removeprefix("hraft.")) not in CYCLES}
+        names = {name.removeprefix("hraft.") for name in (*_imports(path, False), *counted) if name.startswith("hraft.")}
+        graph[module] = sorted(names - {module})
     done: set[str] = set()
 
     def visit(module: str, trail: tuple[str, ...]) -> None:

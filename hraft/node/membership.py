@@ -18,7 +18,6 @@ from hraft.member_names import find_id, later_id, name_of
 from hraft.node.environment import Conditions, Environment
 from hraft.node.events import EventLog
 from hraft.node.interface import Timing
-from hraft.node.loop import Loop
 from hraft.node.state_machine import Applier
 from hraft.peers.interface import ChangeOutcome, ForwardChange, ForwardJoin, JoinOutcome, MemberChange, PeerIdentity
 from hraft.raft.node import RaftNode
@@ -303,12 +302,17 @@ class MembershipChanges:
     """(leader) Removes, replaces and promotes members, and transfers leadership to them."""
 
     def __init__(
-        self, node: RaftNode, loop: Loop, timing: Timing, conditions: Conditions, upgrade_waits_for: Callable[[], tuple[str, ...]]
+        self,
+        node: RaftNode,
+        wake: Callable[[], None],
+        timing: Timing,
+        conditions: Conditions,
+        upgrade_waits_for: Callable[[], tuple[str, ...]],
     ) -> None:
         self._node = node
         self._upgrade_waits_for = upgrade_waits_for
         self._election_timeout_ticks = timing.election_timeout_ticks
-        self._loop = loop
+        self._wake = wake
         self._conditions = conditions
         self._tick_seconds = timing.tick_seconds
         self._tries_count = _ELECTION_TIMEOUTS_COUNT * timing.election_timeout_ticks
@@ -383,7 +387,7 @@ class MembershipChanges:
             node.transfer(None)
         except ChangeRefused:
             return
-        self._loop.wake()
+        self._wake()
         await self._conditions.until(lambda: node.role is not Role.LEADER and node.leader_id is not None, self._timeout_seconds)
         if node.role is not Role.LEADER:
             raise NotLeader(node.leader_id)
@@ -413,11 +417,11 @@ class MembershipChanges:
             try:
                 begun = begin()
             except ChangeRefused as refusal:
-                if not refusal.temporary or not tries_left or self._loop.is_stopped:
+                if not refusal.temporary or not tries_left or self._conditions.is_stopped():
                     raise ChangeRefused(str(refusal)) from refusal
                 await self._conditions.sleep(self._tick_seconds)
             else:
-                self._loop.wake()
+                self._wake()
                 return begun
         raise AssertionError("the last try returns or raises")
 

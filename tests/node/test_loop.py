@@ -1,4 +1,4 @@
-"""The event loop, around a scripted Raft node."""
+"""The turns of the loop, and what the runtime does in them, around a scripted Raft node."""
 
 from __future__ import annotations
 
@@ -10,8 +10,9 @@ from clusters import environment_for
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
+from hraft.node.environment import Observers
 from hraft.node.events import EventLog
-from hraft.node.loop import Loop
+from hraft.node.runtime import NodeRuntime
 from hraft.raft.codec import new_entry
 from hraft.raft.types import (
     Configuration,
@@ -26,6 +27,7 @@ from hraft.raft.types import (
     Snapshot,
     TimeoutNow,
 )
+from hraft.storage.storage import Recovered
 
 SNAPSHOT = Snapshot(9, 1, Configuration())
 NOOP = new_entry(1, 1, EntryKind.NOOP)
@@ -88,17 +90,16 @@ class LoopTests(SynchronousTestCase):
         self.node: Any = ScriptedNode(self.story)
         self.halted: list[str] = []
         part: Any = Recorder(self.story)
-        runtime: Any = SimpleNamespace(
-            staleness=part,
-            applier=part,
-            log_writer=part,
-            reads=Reads(part),
-            snapshot_sender=SimpleNamespace(start=part.send_snapshot),
-            after_turn=lambda: None,
-            tick=lambda: None,
-        )
-        environment = environment_for(clock=self.clock, transport=part, halt=self.halted.append)
-        self.loop = Loop(environment, self.node, runtime, EventLog("node0"))
+        environment = environment_for(clock=self.clock, transport=part, halt=self.halted.append, choose=min)
+        events = EventLog("node0")
+        runtime: Any = NodeRuntime(environment, Recovered(), part, bytes, events, Observers(events), part, print, print)
+        runtime.node = self.node
+        runtime.staleness = runtime.applier = runtime.log_writer = part
+        runtime.reads = Reads(part)
+        runtime.snapshot_sender = SimpleNamespace(start=part.send_snapshot)
+        runtime._after_turn = lambda began_at: None
+        runtime.loop._on_tick = self.node.tick
+        self.runtime, self.loop = runtime, runtime.loop
         self.log_writer = part
 
     def turn(self) -> list[Any]:
@@ -117,14 +118,14 @@ class LoopTests(SynchronousTestCase):
 
     def test_messages_that_arrive_together_share_a_turn(self) -> None:
         """It does not wait for the reactor, whose timers would cost as much as the turn."""
-        self.loop.receive([MESSAGE] * 3)
+        self.runtime.receive([MESSAGE] * 3)
         self.assertEqual(["step"] * 3 + ["ready"], self.story)
         self.assertEqual([], self.turn())
 
     def test_messages_and_proposals_share_a_turn(self) -> None:
         """Else many clients would get a save for each message of a follower."""
         self.loop.wake()
-        self.loop.receive([MESSAGE])
+        self.runtime.receive([MESSAGE])
         self.assertEqual(["step"], self.story)
         self.assertEqual(["ready"], self.turn())
 
@@ -148,14 +149,14 @@ class LoopTests(SynchronousTestCase):
     def test_a_save_that_is_done_brings_the_next_turn_at_once(self) -> None:
         """What gathered while the disk was busy must not wait for anything else."""
         save = Save(1, HardState(1))
-        self.loop.saved(save)
+        self.runtime.saved(save)
         self.assertEqual([("saved", 1), "ready"], self.story)
 
     def test_a_save_that_is_done_within_its_turn_brings_another_in_the_same(self) -> None:
         """What a follower owes its leader does not wait for the reactor, as long as its disk is fast."""
         first, second = Save(1, HardState(1)), Save(2, HardState(1))
         part: Any = self.log_writer
-        part.start = self.loop.saved
+        part.start = self.runtime.saved
         self.node.readys = [Ready(first), Ready(second, (MESSAGE,)), Ready(send=(MESSAGE,))]
         self.loop.wake()
         call_later = self.clock.callLater
@@ -185,10 +186,10 @@ class LoopTests(SynchronousTestCase):
         self.loop.wake()
         self.assertEqual(["ready", ("expect_restore", SNAPSHOT)], self.turn())
         self.story.clear()
-        self.loop.saved(before)
+        self.runtime.saved(before)
         self.assertEqual([("saved", 1), "ready", ("start", install)], self.story)
         self.story.clear()
-        self.loop.saved(install)
+        self.runtime.saved(install)
         self.assertEqual([("saved", 2), ("restore", SNAPSHOT), "ready"], self.story)
 
     @pytest.mark.scenario("X6")
@@ -213,22 +214,22 @@ class LoopTests(SynchronousTestCase):
     def test_a_defect_stops_the_node(self) -> None:
         """An invariant that does not hold leaves no state that could be trusted further."""
         self.node.error = ValueError("broken")
-        self.loop.receive([MESSAGE])
+        self.runtime.receive([MESSAGE])
         self.assertEqual(1, len(self.halted))
         self.assertEqual(1, len(self.flushLoggedErrors(ValueError)))
 
     def test_a_node_that_stops_handles_no_more_messages(self) -> None:
         """Not even those that arrived together with the one at which it stopped."""
         self.node.step = lambda envelope: (self.story.append("step"), self.loop.stop())[1]
-        self.loop.receive([MESSAGE] * 2)
+        self.runtime.receive([MESSAGE] * 2)
         self.assertEqual(["step"], self.story)
 
     def test_a_stopped_loop_does_nothing(self) -> None:
         """Nothing goes in, nothing comes out, no timer is left."""
         self.loop.start()
         self.loop.stop()
-        self.loop.receive([MESSAGE])
-        self.loop.saved(Save(1, HardState(1)))
+        self.runtime.receive([MESSAGE])
+        self.runtime.saved(Save(1, HardState(1)))
         self.loop.wake()
         self.clock.advance(10.0)
         self.assertEqual(([], []), (self.story, self.clock.getDelayedCalls()))

@@ -37,7 +37,7 @@ def shortest_refusal_seconds(voter: Member, clock: Clock, late_share: float) -> 
     heartbeat = AppendEntries(state.term, 0, 0, (), 0)
     assert state.leader_id is not None
     envelope = Envelope(state.leader_id, voter.node_id, heartbeat)
-    clock.callLater(wait_seconds * 0.999, running.loop.receive, [envelope])
+    clock.callLater(wait_seconds * 0.999, running.receive, [envelope])
     clock.advance(wait_seconds + late_share * TICK_SECONDS)
     heard_at = clock.seconds()
     assert state.ticks_since_leader == 1, "the heartbeat, then the late tick"

@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraft.errors import StorageFailed, StorageFull
 from hraft.node.environment import RunInThread
 from hraft.node.events import EventLog
-from hraft.node.loop import SMALL_SAVE_ENTRIES_COUNT, LogWriter
+from hraft.node.log_writer import SMALL_SAVE_ENTRIES_COUNT, LogWriter
 from hraft.raft.codec import new_entry
 from hraft.raft.types import EntryKind, HardState, Save
 

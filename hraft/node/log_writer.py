@@ -1,0 +1,107 @@
+"""Writes the saves of the Raft core to the disk.
+
+While a save is in flight, new entries accumulate and form the next save: group commit without a timer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from twisted.internet.interfaces import IDelayedCall
+from twisted.python.failure import Failure
+
+from hraft.errors import StorageFull, in_words
+from hraft.metrics import COUNT_BOUNDS, Histogram
+from hraft.node.environment import Environment
+from hraft.node.events import EventLog
+from hraft.raft.types import Save
+
+#: A save of up to this many entries is small: the reactor thread waits for it briefly.
+SMALL_SAVE_ENTRIES_COUNT = 2
+STORAGE_RETRY_SECONDS = 1.0
+
+
+class LogWriter:
+    """Writes saves in the writer thread, one at a time.
+
+    A failed save is never repeated, because it is unknown what a failed fsync left on disk (D1). A full disk is different: it
+    leaves nothing of the save behind, so the same save is retried until there is room (D3). Until then, `NodeRuntime.propose`
+    rejects writes. `DiskSpace` rejects them earlier, as soon as the free space falls below a reserve.
+    """
+
+    def __init__(
+        self,
+        environment: Environment,
+        saved: Callable[[Save], None],
+        set_disk_full: Callable[[str | None], None],
+        events: EventLog,
+        must_wait: Callable[[], bool] = lambda: False,
+    ) -> None:
+        """Call `saved` after each save, and `set_disk_full` with a reason while the disk is full, then with None.
+
+        Saves of entries are delayed while `must_wait` returns true, as if the disk were slow.
+        """
+        self._must_wait = must_wait
+        self._environment = environment
+        self._clock = environment.clock
+        self._saved = saved
+        self._set_disk_full = set_disk_full
+        self._events = events
+        self._retry: IDelayedCall | None = None
+        self._is_stopped = False
+        self._began_at = 0.0
+        self.in_flight: Save | None = None
+        #: Why nothing can be saved now, or None.
+        self.full_reason: str | None = None
+        #: The duration of saves, the number of entries in each, and how often the disk was full.
+        self.seconds = Histogram()
+        self.entries = Histogram(COUNT_BOUNDS)
+        self.full_count = 0
+
+    def start(self, save: Save) -> None:
+        assert self.in_flight is None, (self.in_flight, save)
+        self.in_flight = save
+        self._began_at = self._clock.seconds()
+        self._write()
+
+    def stop(self) -> None:
+        """Stop retrying, and do not report the result of the save in flight."""
+        self._is_stopped = True
+        if self._retry is not None:
+            self._retry.cancel()
+            self._retry = None
+
+    def _write(self) -> None:
+        self._retry = None
+        assert self.in_flight is not None
+        if self.in_flight.entries and self._must_wait():
+            self._retry = self._clock.callLater(self._environment.timing.tick_seconds, self._write)
+            return
+        # A small save means few clients, so the reactor thread can wait for it. A large one means many clients.
+        is_small = len(self.in_flight.entries) <= SMALL_SAVE_ENTRIES_COUNT
+        run = self._environment.save_in_writer if is_small else self._environment.run_in_writer
+        run(self._environment.storage.save, self.in_flight).addCallbacks(self._done, self._failed)
+
+    def _done(self, _: object) -> None:
+        save, self.in_flight = self.in_flight, None
+        if self.full_reason is not None:
+            self.full_reason = None
+            self._events.disk_has_room()
+            self._set_disk_full(None)
+        assert save is not None
+        self.seconds.observe(self._clock.seconds() - self._began_at)
+        self.entries.observe(len(save.entries))
+        if not self._is_stopped:
+            self._saved(save)
+
+    def _failed(self, failure: Failure) -> None:
+        if not failure.check(StorageFull):
+            self._environment.halt(f"a save failed: {in_words(failure.value)}")
+            return
+        self.full_count += 1
+        if self.full_reason is None:
+            self._events.disk_is_full(str(failure.value))
+        self.full_reason = f"the disk is full: {failure.value}"
+        self._set_disk_full(self.full_reason)
+        if not self._is_stopped:
+            self._retry = self._clock.callLater(STORAGE_RETRY_SECONDS, self._write)
