@@ -103,7 +103,7 @@ def statuses(asked, kind=None, alarmed=None):
     with capturedLogs() as events:
         for each, request_of in ((api, http_request), (api.http2.api, grpc_request)):
             for route in each.routes:
-                response = each.answer(route, request_of(route))
+                response = each.resource.respond(request_of(route))
                 response = cluster.wait_for(response).value if isinstance(response, Deferred) else response
                 found[f"{route.method} {route.path}"] = response.status, response.body[:200], response.headers
     assert [] == [event for event in events if event["log_level"] >= LogLevel.error]

@@ -204,7 +204,7 @@ def _readers(kind: Any) -> dict[int, tuple[str, Any, bool]]:
 
 def _converted(hint: Any, number: int) -> Any:
     if issubclass(hint, IntEnum):
-        return hint(number) if number in hint._value2member_map_ else hint(0)
+        return hint(number) if number in list(hint) else hint(0)
     return bool(number) if hint is bool else number - 2**64 if number >= 2**63 else number
 
 

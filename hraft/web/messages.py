@@ -118,7 +118,7 @@ class Response(msgspec.Struct, frozen=True, gc=False):
     """A response without the headers of its transport (Content-Length, Date).
 
     `varying` are headers whose values rarely repeat; the others are encoded once and cached. A response without a known end has
-    a `stream`: it is called with the `hraft.web.server.StreamedResponse`, whose headers are sent, and writes the body there.
+    a `stream`: it is called with the `hraft.web.streams.StreamedResponse`, whose headers are sent, and writes the body there.
     """
 
     status: int = 200

@@ -55,11 +55,15 @@ class Problem(Exception):
         headers = headers_of(CONTENT_TYPE, *(header(name, value) for name, value in self.headers.items()))
         return Response(self.status, headers, self.body(method))
 
-    def encoded(self) -> bytes:
-        """Return an encoded HTTP response that closes the connection, for use before a request is complete."""
+    def refusal(self, method: bytes = b"") -> Response:
+        """Return the response to a request that has not reached its route. Clients of etcd understand it, too."""
         if self.status == 503:
             self.members["error"] = ETCD_ERROR
-        return encode_response(self.response(), b"Date: %b\r\nConnection: close\r\n" % datetimeToString())
+        return self.response(method)
+
+    def encoded(self) -> bytes:
+        """Return an encoded HTTP response that closes the connection, for use before a request is complete."""
+        return encode_response(self.refusal(), b"Date: %b\r\nConnection: close\r\n" % datetimeToString())
 
 
 def retry_later(code: str, detail: str, **members: object) -> Problem:

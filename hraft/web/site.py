@@ -3,18 +3,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IAddress, IProtocolNegotiationFactory, IReactorTime
 from twisted.internet.protocol import ServerFactory
+from twisted.web.resource import Resource
 from zope.interface import implementer
 
 from hraft import limits
-from hraft.web.api import Api, Streaming
 from hraft.web.memory import MemoryBudget
 from hraft.web.problems import NOT_DONE, Problem, retry_later, stopping
+from hraft.web.resource import refuse
 from hraft.web.server import HTTP_GRACE_SECONDS, Answering, Connection, HttpConnection, ServerHeaders
 from hraft.web.turns import Scheduler
 
@@ -41,19 +41,17 @@ class HttpSite(ServerFactory):
         self.memory = MemoryBudget()
         self.api = api
         self.common = ServerHeaders(api.cluster)
-        self._streaming: Sequence[Streaming] = ()
 
-    def serve(self, api: Api) -> None:
+    def serve(self, api: Answering) -> None:
         """Serve this API from now on, also on open connections."""
         self.api = api
         self.common = ServerHeaders(api.cluster)
-        self._streaming = api.streaming
         for connection in self._connections:
             connection.serve(api, self.common)
 
     def end_streams(self) -> None:
         """End all watches and backups when this node receives no more changes. Dashboards stay connected."""
-        for part in self._streaming:
+        for part in self.api.streaming:
             if not part.is_open_after_removal:
                 part.stop()
 
@@ -65,7 +63,7 @@ class HttpSite(ServerFactory):
         deferred: Deferred[None] = Deferred()
         if self._drained is None:
             self._drained = []
-            for part in self._streaming:
+            for part in self.api.streaming:
                 part.stop()
             for connection in list(self._connections):
                 connection.finish(self._is_fresh(connection.turn))
@@ -73,10 +71,14 @@ class HttpSite(ServerFactory):
         self._check_drained()
         return deferred
 
+    @property
+    def is_stopping(self) -> bool:
+        return self._drained is not None
+
     # --- connections -----------------------------------------------------------------------------
 
     def buildProtocol(self, addr: IAddress | None) -> Any:
-        if self._drained is not None:
+        if self.is_stopping:
             return HttpConnection(self, stopping())
         if len(self._connections) >= self.connections_limit and not self._make_room():
             return HttpConnection(self, _too_many(self.connections_limit))
@@ -140,6 +142,20 @@ class HttpSite(ServerFactory):
             waiting, self._drained = self._drained, []
             for deferred in waiting:
                 deferred.callback(None)
+
+
+class MountedResource(Resource):
+    """What an `HttpSite` serves at the moment, for the twisted.web Site of an application."""
+
+    isLeaf = True
+
+    def __init__(self, site: HttpSite) -> None:
+        super().__init__()
+        self._site = site
+
+    def render(self, request: Any) -> Any:
+        # The application's Site outlives the node, whose data would become older and older.
+        return refuse(request, stopping()) if self._site.is_stopping else self._site.api.resource.render(request)
 
 
 def connections_count(files_count: int) -> int:

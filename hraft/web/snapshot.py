@@ -18,7 +18,7 @@ from hraft.web.permissions import ADMIN
 from hraft.web.plans import Call, Plan
 from hraft.web.problems import Problem, stopping
 from hraft.web.routing import Endpoint
-from hraft.web.server import StreamedResponse
+from hraft.web.streams import StreamedResponse
 
 _log = Logger()
 

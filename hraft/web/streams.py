@@ -4,19 +4,57 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Generic, Protocol, TypeVar
+from typing import Any, Generic, Protocol, TypeVar
 
 from twisted.internet.interfaces import IPushProducer
 from zope.interface import implementer
 
 from hraft import limits
 from hraft.net.sockets import lose_after
+from hraft.web.memory import MemoryBudget
 from hraft.web.messages import CLOSE, headers_of
-from hraft.web.server import StreamedResponse
 
 #: A watcher whose machine does not acknowledge any data is disconnected after this time. It is longer than WATCH_UNREAD_SECONDS,
 #: so that a slow watcher still receives the reason.
 WATCH_VANISHED_SECONDS = 60.0
+
+
+class Streaming(Protocol):
+    """A part of the API that sends responses without a known end."""
+
+    #: Whether they continue when the node was removed from its cluster.
+    is_open_after_removal: bool
+
+    def stop(self) -> None:
+        """End all of them, and refuse new ones."""
+
+
+class StreamedResponse(Protocol):
+    """The body of a response without a known end, on the HTTP port or in a twisted.web Site."""
+
+    #: The connection.
+    transport: Any
+    #: The budget for data that waits for the client.
+    memory: MemoryBudget
+    #: Whether `write_framed` takes chunks. HTTP/1.0 has none (RFC 9112, Section 6.1).
+    is_chunked: bool
+    #: Called when the response has ended or the client has disconnected.
+    when_ended: Callable[[], object] | None
+
+    def register(self, producer: IPushProducer) -> None:
+        """Pause and resume a producer as the client reads. Stop it when the client has disconnected."""
+
+    def write(self, data: bytes) -> None:
+        """Send data as one chunk."""
+
+    def write_framed(self, data: bytes) -> None:
+        """Send data that consists of chunks if `is_chunked`."""
+
+    def finish(self) -> None:
+        """End the response."""
+
+    def abort(self) -> None:
+        """Close the connection, so that the client notices that the response is incomplete."""
 
 
 ListenerT = TypeVar("ListenerT")

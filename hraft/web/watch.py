@@ -17,8 +17,7 @@ from hraft.web.parameters import RANGE, Bytes, Choice, Flag, Number, Query, Quer
 from hraft.web.permissions import READER, Keys
 from hraft.web.plans import Call, Plan, check_caught_up
 from hraft.web.routing import Endpoint
-from hraft.web.server import StreamedResponse
-from hraft.web.streams import EventStream, event_stream_headers
+from hraft.web.streams import EventStream, StreamedResponse, event_stream_headers
 from hraft.web.watch_hub import Form, Hub, Watcher, WatchFilter
 
 KEY: Final = Bytes("key", "one key")

@@ -13,9 +13,10 @@ from web_doubles import Client, WireTestCase, get
 from hraft.auth.logins import Logins
 from hraft.errors import DiskFull, NodeRemoved
 from hraft.node.health import STATE_DIFFERS, Alarm, Check
-from hraft.server.service import StartupApi
+from hraft.server.bootstrap import Bootstrap
 from hraft.web.guard import Guard, Hosts
 from hraft.web.site import HttpSite
+from hraft.web.startup import StartupApi
 
 WELL = (Check("leader", True, "node1"), Check("disk", True))
 ILL = (Check("leader", True, "node1"), Check("quorum", False, "1 of 3 voters\nwere heard"))
@@ -120,7 +121,7 @@ class WaitingTests(SynchronousTestCase):
         """It lists the nodes at --join and their last responses, but not for clients that the guard rejects."""
         self.assertIn(b"<title>hraft</title>", self.ask("/"))
         self.assertIn(b'"join_answers":{"host1:11000":"connection refused"}', self.ask("/v1/status"))
-        self.api.start_discovery("node1", 3)
+        self.api.discovery = Bootstrap("node1", "life", 3)
         self.assertIn(b"waiting to start a new cluster: no node has replied yet", self.ask("/v1/status"))
         for path in ("/", "/v1/status"):
             self.assertIn(b'"code":"foreign_origin"', self.ask(path, "Origin: http://evil.example"))

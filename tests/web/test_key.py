@@ -296,15 +296,11 @@ class RoutingTests(ApiTestCase):
             with self.subTest(path):
                 self.refused(self.request("GET", path), 404)
 
-    def test_a_host_that_is_no_text(self) -> None:
-        """Klein would log a traceback for each."""
-        self.refused(self.request("GET", "/status", headers={"Host": b"a\xff"}), 400)
-
     def test_an_invalid_host(self) -> None:
-        """Werkzeug raises for it before any of Klein's error handling."""
-        for host in ("a..b", "\u00e4" * 70, "..", "a:b:c"):
+        """Klein and Werkzeug alone would raise for it, and log a traceback."""
+        for host in (b"a..b", "\u00e4".encode() * 70, b"..", b"a:b:c", b"a\xff"):
             with self.subTest(host):
                 self.treq.flush()
-                answer = self.request("GET", "/status", headers={"Host": host.encode()})
+                answer = self.request("GET", "/status", headers={"Host": host})
                 self.treq.flush()
                 self.assertIn(self.successResultOf(answer).code, (200, 400))

@@ -202,6 +202,7 @@ ODD = {
     "an unknown method": (get("/v1/kv/foo", method="M-SEARCH"), "405 method_not_allowed"),
     "a method that is none": (get("/key/foo", method="G(T"), "400 bad_request, closes"),
     "a host with a blank": (raw("GET /key/foo HTTP/1.1", "Host: a b"), "400 bad_request, closes"),
+    "a host that is no text": (raw("GET /key/foo HTTP/1.1", "Host: a\xff"), "400 bad_request, closes"),
     "a host with a slash": (raw("GET /key/foo HTTP/1.1", "Host: a/b"), "400 bad_request, closes"),
     "a host with a bad port": (raw("GET /key/foo HTTP/1.1", "Host: a:b"), "400 bad_request, closes"),
     "a host with a user": (raw("GET /key/foo HTTP/1.1", "Host: user@h"), "400 bad_request, closes"),

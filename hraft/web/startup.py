@@ -1,0 +1,94 @@
+"""The HTTP API of a node that has not found its cluster yet."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Protocol, cast
+
+import msgspec
+from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.web.http import parse_qs
+
+from hraft.errors import HraftError
+from hraft.node.health import Check, liveness
+from hraft.web.dashboard import FILES, dashboard_file
+from hraft.web.guard import Guard
+from hraft.web.health import health_response
+from hraft.web.http2 import Application
+from hraft.web.messages import JSON, Request, Response, headers_of
+from hraft.web.permissions import READER
+from hraft.web.problems import ETCD_ERROR, NOT_DONE, Problem, problem_of, retry_later
+from hraft.web.resource import ApiResource, new_app
+from hraft.web.streams import Streaming
+
+_JOINING = "this node has not joined its cluster yet; it keeps trying"
+
+
+class Discovery(Protocol):
+    """Finds the nodes that start a cluster together with this one."""
+
+    #: What this node waits for.
+    reason: str
+
+    def reply(self) -> msgspec.Struct:
+        """Return the body of the response at /v1/discovery."""
+
+
+class StartupApi:
+    """The HTTP API until the node has found its cluster: it is alive, but not ready. The dashboard shows the reason."""
+
+    app = new_app()
+    #: The cluster is not known yet.
+    cluster = b""
+    http2: Application | None = None
+    streaming: Sequence[Streaming] = ()
+    #: Set with --bootstrap-expect.
+    discovery: Discovery | None = None
+    #: Protects the dashboard. Set when the service starts.
+    guard: Guard | None = None
+
+    def __init__(self, join_answers: Mapping[str, str]) -> None:
+        """`join_answers`: the last response of each node at --join."""
+        self._join_answers = join_answers
+        self.resource = ApiResource(self.app)
+
+    def check_head(self, request: Request, body_bytes: int | None) -> None:
+        """Accept all bodies. Nothing here reads them."""
+
+    @app.route("/livez")
+    @app.route("/livez/<path:check>")
+    def livez(self, request: Any, check: bytes = b"") -> Any:
+        return health_response(b"/livez", liveness(False, ""), b"verbose" in parse_qs(request.query, True))
+
+    @app.route("/readyz")
+    @app.route("/readyz/<path:check>")
+    def readyz(self, request: Any, check: bytes = b"") -> Any:
+        """The parameters that select or exclude checks do not matter: without a cluster the node is not ready."""
+        return health_response(b"/readyz", (Check("member", False, _JOINING),), True)
+
+    @app.route("/v1/discovery")
+    def discover(self, request: Any) -> Any:
+        if self.discovery is None:
+            return self.other(request)
+        return Response(200, headers_of(JSON), msgspec.json.encode(self.discovery.reply()))
+
+    @app.route("/<path:rest>")
+    def other(self, request: Any, rest: bytes = b"") -> Any:
+        if self.guard is not None and (request.path in FILES or request.path == b"/v1/status"):
+            checking: Deferred[Any] = maybeDeferred(self.guard.admit, READER, request)
+            return checking.addCallbacks(lambda _: self._dashboard(request), lambda failure: _refusal(failure.value, request))
+        return retry_later("joining", _JOINING, outcome=NOT_DONE, error=ETCD_ERROR).response(request.method)
+
+    def _dashboard(self, request: Request) -> Response:
+        """Answer a request of the dashboard with a file, or with whom this node is contacting."""
+        if request.path in FILES:
+            return dashboard_file(request)
+        reason = _JOINING if self.discovery is None else f"waiting to start a new cluster: {self.discovery.reason}"
+        return retry_later("joining", reason, join_answers=self._join_answers).response(request.method)
+
+
+def _refusal(error: BaseException, request: Request) -> Response:
+    """Return the response to a request that the guard has rejected."""
+    problem = error if isinstance(error, Problem) else problem_of(cast(HraftError, error), "", None)
+    # Otherwise, the client has disconnected.
+    return Response() if problem is None else problem.response(request.method)
