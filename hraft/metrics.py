@@ -1,6 +1,6 @@
 """Counters and histograms for metrics. They are cheap enough to be updated with every write.
 
-`hraft.web.prometheus` lists all metrics, and explains how to add one.
+`hraft.web.admin.prometheus` lists all metrics, and explains how to add one.
 
 Only `DiskCounters` is thread-safe.
 """

@@ -24,13 +24,13 @@ from hraft.etcd.grpc import GrpcServer
 from hraft.etcd.protobuf import encode
 from hraft.etcd.service import ALARM_TYPES, CALLS, STATUS, EtcdService, error_of
 from hraft.etcd.users import USER_CALLS
+from hraft.http.messages import Request
+from hraft.http.site import HttpSite
 from hraft.node.health import ADVICE, DISK_FULL, STATE_DIFFERS, USERS_MISSING, Alarm, AlarmKind
 from hraft.peers.interface import ForwardReadIndex
 from hraft.server.lease_expiry import LeaseClock
-from hraft.web.messages import Request
-from hraft.web.problems import problem_of
-from hraft.web.routes import node_api
-from hraft.web.site import HttpSite
+from hraft.web.api import problem_of
+from hraft.web.tree import node_api
 
 ROOT = Path(__file__).resolve().parent.parent
 KINDS = get_args(AlarmKind)

@@ -27,10 +27,11 @@ MAY_IMPORT: dict[str, tuple[str, ...]] = {
     "peers": (*BASE, "metrics", "raft", "net"),
     "auth": (*BASE, "kv", "net"),
     "client": (*BASE, "net"),
+    "http": (*BASE, "turn_share", "net"),
     "node": (*BASE, "metrics", "turn_share", "raft", "storage", "peers.interface"),
-    "web": (*BASE, "__init__", "metrics", "turn_share", "raft", "kv", "net", "auth", "node", "peers.interface"),
-    "etcd": (*BASE, "kv", "net", "auth", "node", "peers.interface", "web"),
-    "server": (*BASE, "__init__", "metrics", "kv", "net", "storage", "peers", "auth", "client", "node", "web", "etcd"),
+    "web": (*BASE, "__init__", "metrics", "turn_share", "raft", "kv", "net", "auth", "http", "node", "peers.interface"),
+    "etcd": (*BASE, "kv", "net", "auth", "http", "node", "peers.interface", "web"),
+    "server": (*BASE, "__init__", "metrics", "kv", "net", "storage", "peers", "auth", "client", "http", "node", "web", "etcd"),
     "cli": (*BASE, "__init__", "raft", "kv", "net", "storage", "auth", "client", "server.node_process"),
     "__main__": ("cli",),
     "simulation": (*BASE, "raft", "kv", "storage", "peers.interface", "node", "server.lease_expiry"),
@@ -88,6 +89,20 @@ def test_every_import_goes_down() -> None:
         for name in sorted(set(_imports(path, with_type_checking=module != "__init__"))):
             if name.startswith("hraft.") and not _is_below(name.removeprefix("hraft."), (*MAY_IMPORT[layer], layer)):
                 wrong.append(f"{module} imports {name}")
+    assert [] == wrong
+
+
+def test_the_wings_of_the_api_are_independent() -> None:
+    """What every route passes depends on no route, except for the two modules that list them. `http/` depends on none of it."""
+    wings = ("web.store", "web.admin", "web.dashboard")
+    wrong = [
+        f"{module} imports {name}"
+        for module, path in MODULES.items()
+        if _is_below(module, ("web",)) and not _is_below(module, ("web.tree", "web.startup", "web.dashboard"))
+        for name in sorted(set(_imports(path)))
+        for wing in wings
+        if _is_below(name.removeprefix("hraft."), (wing,)) and not _is_below(module, (wing,))
+    ]
     assert [] == wrong
 
 

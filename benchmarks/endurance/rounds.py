@@ -27,7 +27,7 @@ from benchmarks.endurance.probes import PROBES, try_probe
 from benchmarks.endurance.usage import Traffic, Usage, busiest_since, traffic, usage_of
 from benchmarks.endurance.workload import Workload, together
 from benchmarks.systems import checkout_of
-from hraft.web import http2
+from hraft.http import http2
 from tests.process.cluster import Cluster
 
 T = TypeVar("T")

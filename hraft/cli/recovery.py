@@ -40,7 +40,7 @@ def create_cluster(
     Indexes and revisions continue at a much higher number. Changes `store`.
 
     The new cluster has a new id, so that nodes of the old one cannot connect to it. The first half stays the same: it shows
-    clients that their leases are still valid (`hraft.web.messages.cluster_name`). node.json is written last, so no node starts
+    clients that their leases are still valid (`hraft.http.messages.cluster_name`). node.json is written last, so no node starts
     with an incomplete directory. Raises DirectoryUnusable if the directory contains data.
     """
     path = os.path.abspath(os.path.expanduser(directory))

@@ -16,8 +16,8 @@ import msgspec
 from msgspec import Struct
 
 from hraft.etcd.messages import KeyValue, RangeResponse, ResponseTooLarge
+from hraft.http.turns import Steps
 from hraft.web.bodies import STEP_BYTES, STEP_RECORDS_COUNT
-from hraft.web.turns import Steps
 
 _NUMBERS: Final = {("Compare", "range_end"): 64, ("WatchResponse", "events"): 11}
 #: Fields of a request, with those of the messages in it. The largest transaction has fewer.

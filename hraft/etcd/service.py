@@ -64,6 +64,9 @@ from hraft.etcd.messages import (
     TxnResponse,
     WatchCreateRequest,
 )
+from hraft.http.messages import Request
+from hraft.http.problems import Problem
+from hraft.http.turns import Steps
 from hraft.kv import commands
 from hraft.kv.commands import (
     TO_THE_LAST,
@@ -107,12 +110,9 @@ from hraft.node.health import (
 )
 from hraft.peers.interface import MemberChange
 from hraft.web.bodies import STEP_RECORDS_COUNT
-from hraft.web.leases import LeaseClock
-from hraft.web.messages import Request
 from hraft.web.permissions import ADMIN, ALL_KEYS, BEFORE_LOGIN, READER, WRITER, Keys, OfLease, Permission, touches_of
 from hraft.web.plans import LINEARIZABLE, LOCAL, Call, Plan, Read, Write
-from hraft.web.problems import Problem
-from hraft.web.turns import Steps
+from hraft.web.store.leases import LeaseClock
 
 #: The version that clients see. They choose the path and the form of requests by it.
 ETCD_VERSION: Final = "3.5.0"

@@ -27,15 +27,15 @@ from hraft.etcd.messages import (
     UserRequest,
 )
 from hraft.etcd.service import EXHAUSTED, INVALID, PRECONDITION, EtcdCall, EtcdError, EtcdService
+from hraft.http.messages import Request
 from hraft.kv.commands import RemoveUser, SetUser
 from hraft.kv.ranges import prefix_end
 from hraft.kv.store import KeyValueStore
 from hraft.kv.users import ROLES, Role, Rule, User, check_user
 from hraft.node import NodeService
-from hraft.web.messages import Request
+from hraft.web.admin.users import PASSWORD_CHARACTERS_COUNT
 from hraft.web.permissions import ADMIN
 from hraft.web.plans import Call, Plan, Read, Write
-from hraft.web.users import PASSWORD_CHARACTERS_COUNT
 
 
 def _enabled(service: EtcdService) -> Logins:

@@ -23,10 +23,10 @@ from hraft.etcd.messages import (
 )
 from hraft.etcd.protobuf import encode, field, framed
 from hraft.etcd.service import bounds, key_value
+from hraft.http.messages import chunk
+from hraft.http.problems import Problem
 from hraft.kv import history
-from hraft.web.messages import chunk
-from hraft.web.problems import Problem
-from hraft.web.watch_hub import WatchFilter
+from hraft.web.store.watch_hub import WatchFilter
 
 _encode: Final = msgspec.json.Encoder().encode
 #: Messages to clients that ask for this are cut, as in etcd.
@@ -37,7 +37,7 @@ EtcdWatchT = TypeVar("EtcdWatchT", bound="EtcdWatch")
 
 @dataclass(frozen=True, slots=True)
 class EtcdWatch(WatchFilter):
-    """A watch as in `hraft.web.watch_hub`, with the messages of etcd.
+    """A watch as in `hraft.web.store.watch_hub`, with the messages of etcd.
 
     `header` returns the header for a revision of the store, by default the present one. `is_chunked`: messages are HTTP chunks.
     """

@@ -12,13 +12,13 @@ from msgspec import UNSET, UnsetType
 
 from hraft import limits
 from hraft.errors import TooManyKeys
+from hraft.http.messages import JSON, Header, Response, headers_of
+from hraft.http.problems import NOT_DONE, Problem
+from hraft.http.turns import Steps
 from hraft.kv.commands import Set, SetMany
 from hraft.kv.encoding import Base64, Text, split
 from hraft.kv.json_input import check_names
 from hraft.kv.records import KeyValue, Record
-from hraft.web.messages import JSON, Header, Response, headers_of
-from hraft.web.problems import NOT_DONE, Problem
-from hraft.web.turns import Steps
 
 #: A response is rendered in steps of at most this many records or bytes, whichever is reached first.
 STEP_RECORDS_COUNT = 64
@@ -91,14 +91,6 @@ def decoded(decoder: msgspec.json.Decoder[T], body: bytes, expected: str) -> T:
         return document
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         raise bad_body(f"the body must be {expected}: {_reason(body, error)}") from error
-
-
-def too_large(said_bytes: int | None) -> Problem:
-    """Return the error for a body over the limit. `said_bytes` is its Content-Length, if any."""
-    said = "" if said_bytes is None else f", not {said_bytes}"
-    return Problem(
-        413, "body_too_large", f"the request body is limited to {limits.REQUEST_BODY_BYTES} bytes{said}", outcome=NOT_DONE
-    )
 
 
 def _too_many_keys(keys_count: int) -> TooManyKeys:

@@ -15,6 +15,7 @@ from typing import Final, TypeAlias
 import msgspec
 
 from hraft.errors import LeaseNotFound
+from hraft.http.problems import NOT_DONE, Problem
 from hraft.kv.commands import (
     TO_THE_LAST,
     CloseSession,
@@ -36,7 +37,6 @@ from hraft.kv.commands import (
     Transaction,
 )
 from hraft.kv.users import Access, User
-from hraft.web.problems import NOT_DONE, Problem
 
 
 class Permission(Enum):

@@ -22,17 +22,17 @@ from twisted.python.failure import Failure
 
 from hraft import limits
 from hraft.errors import HraftError, NotLeader
+from hraft.http.messages import Header, Request, Response, header
+from hraft.http.problems import NOT_DONE, Problem, retry_later
+from hraft.http.turns import Scheduler, Steps
 from hraft.kv.commands import Command, ExpireLeases, Once, Simple, encode_command
 from hraft.kv.results import LeaseEnded, NotDone, Refused, Result, Written, result_of
 from hraft.kv.store import KeyValueStore
 from hraft.net.addresses import url_of
 from hraft.node import Applied, NodeService
 from hraft.node.interface import ReadLevel
-from hraft.web.messages import Header, Request, Response, header
 from hraft.web.parameters import Choice, Flag, Number, Query, bad
 from hraft.web.permissions import Touch, touches_of
-from hraft.web.problems import NOT_DONE, Problem, retry_later
-from hraft.web.turns import Scheduler, Steps
 
 T = TypeVar("T")
 

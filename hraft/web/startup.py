@@ -10,16 +10,17 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.web.http import parse_qs
 
 from hraft.errors import HraftError
+from hraft.http.http2 import Application
+from hraft.http.messages import JSON, Request, Response, headers_of
+from hraft.http.problems import ETCD_ERROR, NOT_DONE, Problem, retry_later
+from hraft.http.resource import ApiResource, new_app
+from hraft.http.streams import Streaming
 from hraft.node.health import Check, liveness
+from hraft.web.admin.health import health_response
+from hraft.web.api import problem_of
 from hraft.web.dashboard import FILES, dashboard_file
 from hraft.web.guard import Guard
-from hraft.web.health import health_response
-from hraft.web.http2 import Application
-from hraft.web.messages import JSON, Request, Response, headers_of
 from hraft.web.permissions import READER
-from hraft.web.problems import ETCD_ERROR, NOT_DONE, Problem, problem_of, retry_later
-from hraft.web.resource import ApiResource, new_app
-from hraft.web.streams import Streaming
 
 _JOINING = "this node has not joined its cluster yet; it keeps trying"
 

@@ -17,10 +17,10 @@ from pathlib import Path
 from typing import Any
 
 from hraft import limits
+from hraft.http.http1 import HTTP_CLOSE_TIMEOUT_SECONDS, REFUSED_LINGER_SECONDS
 from hraft.peers.connection import PEER_QUEUE_BYTES, PEER_SILENCE_SECONDS
 from hraft.peers.listener import PEER_HELLO_TIMEOUT_SECONDS
 from hraft.peers.wire import PEER_FRAME_BYTES
-from hraft.web.server import HTTP_CLOSE_TIMEOUT_SECONDS, REFUSED_LINGER_SECONDS
 from tests.chaos import hostile_clients as clients
 from tests.chaos import hostile_peers as peers
 from tests.chaos.hostile_clients import IDLE_COUNT, Attacker, Connections, Target

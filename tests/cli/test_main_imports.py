@@ -22,6 +22,7 @@ SLOW = {
     "treq",
     "hraft.node",
     "hraft.server",
+    "hraft.http",
     "hraft.web",
     "hraft.storage",
 }

@@ -15,6 +15,7 @@ from hraft.cli import recovery
 from hraft.cli.data_directory import State, read_contents, state_at
 from hraft.cli.recovery import NEW_CLUSTER_GAP_COUNT, create_cluster
 from hraft.errors import DirectoryUnusable
+from hraft.http.messages import cluster_name
 from hraft.kv.commands import Once, Set, encode_command
 from hraft.kv.results import NotDone
 from hraft.kv.store import KeyValueStore
@@ -23,7 +24,6 @@ from hraft.storage.directory import DataDirectory
 from hraft.storage.files import LocalFileSystem
 from hraft.storage.snapshots import encode
 from hraft.storage.storage import Storage
-from hraft.web.messages import cluster_name
 
 GAP = NEW_CLUSTER_GAP_COUNT
 

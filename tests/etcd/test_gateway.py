@@ -21,12 +21,12 @@ from hraft.errors import NotLeader, OutcomeUnknown, ProposalDropped, ReadFailed
 from hraft.etcd.gateway import EtcdApi
 from hraft.etcd.messages import RangeRequest, RangeResponse, SortOrder, SortTarget, to_json
 from hraft.etcd.service import EtcdService
+from hraft.http.messages import Request
+from hraft.http.turns import Scheduler, at_once
 from hraft.kv.commands import Put, Set, Transaction
 from hraft.kv.store import KeyValueStore
 from hraft.node.health import DISK_FULL, STATE_DIFFERS, Alarm
-from hraft.web.messages import Request
 from hraft.web.plans import Executor
-from hraft.web.turns import Scheduler, at_once
 
 RECORDED = json.loads(Path(__file__).with_name("responses.json").read_text("utf-8"))
 

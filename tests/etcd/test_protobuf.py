@@ -7,8 +7,8 @@ from msgspec import Struct
 
 from hraft.etcd import messages as m
 from hraft.etcd.protobuf import decode, encode, encode_large
+from hraft.http.turns import at_once
 from hraft.web.bodies import STEP_RECORDS_COUNT
-from hraft.web.turns import at_once
 
 HEADER = m.ResponseHeader(2**63 - 1, 5, 300, 2)
 KV = m.KeyValue(b"a", 2, 300, 3, b"\xff" * 130, 77)

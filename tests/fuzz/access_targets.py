@@ -10,10 +10,10 @@ from twisted.python.failure import Failure
 from hraft.auth.logins import Logins
 from hraft.auth.users import hash_token, line_of, parse_users
 from hraft.errors import BadUserFile, LoginNeeded, LoginsBusy, TooManyLogins
+from hraft.http.messages import Request
+from hraft.http.problems import Problem
 from hraft.kv.users import Rule, User
 from hraft.web.guard import Hosts
-from hraft.web.messages import Request
-from hraft.web.problems import Problem
 from tests.fuzz.target import Target, expect, same
 
 _COMPLAINT_CHARACTERS_COUNT = 2500

@@ -153,7 +153,7 @@ ACCESS = (
     bug(
         "O8t",
         "all clients behind a proxy have the same address",
-        "web/server",
+        "http/http1",
         "            self._requests.peer = address_of(self.transport.getPeer())\n",
         "",
         unseen=_NO_WEB,
@@ -313,7 +313,7 @@ ACCESS = (
     bug(
         "O23a",
         "headers that begin like known ones are treated as known",
-        "web/request_parser",
+        "http/request_parser",
         "block = bytes(unread[begin:end])",
         "block = bytes(unread[begin : min(end, begin + 9)])",
         unseen=_NO_WEB,
@@ -321,7 +321,7 @@ ACCESS = (
     bug(
         "O23b",
         "the memory for known headers has no limit",
-        "web/request_parser",
+        "http/request_parser",
         "        if len(self._known) == HEADERS_KEPT_COUNT:\n",
         "        if False:\n",
         unseen=_NO_WEB,
@@ -329,7 +329,7 @@ ACCESS = (
     bug(
         "O23c",
         "known headers without a host are used after any version",
-        "web/request_parser",
+        "http/request_parser",
         " or headers.host is None or ",
         " or ",
         unseen=_NO_WEB,

@@ -187,7 +187,7 @@ WATCHES = (
     bug(
         "C11d",
         "a slow watcher misses the last revision that has left the history",
-        "web/watch_hub",
+        "web/store/watch_hub",
         "store.kept_revision > watcher.position:",
         "store.kept_revision > watcher.position + 1:",
         unseen=_NO_CLIENT,

@@ -32,12 +32,13 @@ TESTS = {
     "auth": ("auth",),
     "web": (
         "etcd/test_users_without_leader.py",
-        "web/test_watch_hub.py",
+        "web/store/test_watch_hub.py",
         "web/test_permissions.py",
         "web/test_guard.py",
         "web/test_guard_hosts.py",
         "web/test_dashboard.py",
     ),
+    "http": ("web/test_guard.py", "web/test_guard_hosts.py", "http"),
     "client": ("client/test_credentials.py", "cli/test_users.py"),
     "server": (
         "server/test_security.py",

@@ -9,7 +9,7 @@ from importlib.util import find_spec
 import pytest
 from cluster import Cluster
 
-from hraft.web.http2 import CONNECTION_WINDOW_BYTES
+from hraft.http.http2 import CONNECTION_WINDOW_BYTES
 
 pytestmark = pytest.mark.skipif(find_spec("aetcd") is None, reason="aetcd is not installed")
 

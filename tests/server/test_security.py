@@ -17,6 +17,8 @@ from hraft.auth.logins import FAILED_LOGINS_OF_USER_COUNT, Unconfirmed
 from hraft.auth.users import hash_password, hash_token, line_of
 from hraft.errors import LoginNeeded, LoginsBusy, ReadFailed, TooManyLogins
 from hraft.feature_level import FEATURE_LEVEL
+from hraft.http.messages import Request
+from hraft.http.problems import Problem
 from hraft.kv.commands import RemoveUser, SetUser, Simple, encode_command
 from hraft.kv.store import KeyValueStore
 from hraft.kv.users import User
@@ -27,9 +29,7 @@ from hraft.peers.interface import PeerIdentity
 from hraft.raft.types import Configuration
 from hraft.server.options import Options
 from hraft.server.security import ACCESS_CHECK_SECONDS, Access
-from hraft.web.messages import Request
 from hraft.web.permissions import READER
-from hraft.web.problems import Problem
 
 ADA = User("ada", "write", tokens=(hash_token("ada"),))
 

@@ -9,10 +9,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from hraft.errors import TooManyKeys
+from hraft.http.problems import Problem
 from hraft.kv.commands import Set, SetMany, decode_command, encode_command
 from hraft.limits import ENTRY_BYTES, KEY_BYTES, REQUEST_BODY_BYTES, SET_KEYS_COUNT
 from hraft.web.bodies import Join, parse_join, parse_pairs
-from hraft.web.problems import Problem
 
 #: body -> what the refusal must say
 BAD_PAIRS = {

@@ -14,12 +14,12 @@ from web_doubles import Client, FakeNode, Served, WireTestCase, get
 
 from hraft import limits
 from hraft.errors import NodeRemoved, ReadFailed
+from hraft.http.problems import Problem
 from hraft.metrics import Histogram, estimated_quantile
 from hraft.node.events import ELECTION, EventHistory
 from hraft.node.member_status import MemberStatus
 from hraft.raft.types import Configuration
 from hraft.web.dashboard import FILES, LATENCY_SECONDS, Feed, Page, Pulse
-from hraft.web.problems import Problem
 
 RULES = ("default-src 'none'", "script-src 'self'", "style-src 'self'", "frame-ancestors 'none'", "base-uri 'none'")
 #: What would make HTML or a script of a text.

@@ -19,11 +19,11 @@ from users_doubles import EVERYBODY, USERS, GuardedSite
 from web_doubles import Served, get
 
 from hraft.auth.logins import FAILED_LOGINS_OF_USER_COUNT
+from hraft.http.messages import DONE, Request, Response
 from hraft.kv.store import KeyValueStore
 from hraft.kv.users import Rule, User
 from hraft.web.api import Api
 from hraft.web.guard import Guard, Hosts
-from hraft.web.messages import DONE, Request, Response
 from hraft.web.permissions import READER
 from hraft.web.routing import Endpoint
 

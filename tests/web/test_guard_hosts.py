@@ -7,8 +7,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from users_doubles import GuardedSite
 from web_doubles import Served, get, post
 
+from hraft.http.messages import Request
 from hraft.web.guard import Guard, Hosts
-from hraft.web.messages import Request
 
 
 def asked(hosts: Hosts, method: str, *headers: str, host: str = "localhost:11000") -> tuple[int, bytes]:

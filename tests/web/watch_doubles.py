@@ -13,7 +13,7 @@ from hraft.kv.commands import Command, Delete, Set, SetMany, encode_command
 from hraft.kv.history import Change
 from hraft.kv.store import KeyValueStore
 from hraft.limits import StoreLimits
-from hraft.web.watch_hub import Form, Hub, Watcher, WatchFilter
+from hraft.web.store.watch_hub import Form, Hub, Watcher, WatchFilter
 
 ALL = WatchFilter(b"", b"")
 

@@ -1,0 +1,653 @@
+# mypy: allow-untyped-calls
+"""HTTP/1.1 connections: receives requests and sends the responses of the API.
+
+    client --bytes--> RequestParser --Request--> ApiResource --Response--> HttpConnection --bytes--> client
+                                                                 |
+                                                                 '-- without a known end: Http1Stream --bytes--> client
+
+A connection answers one request at a time, and is always in one of these states:
+
+    IDLE --first byte--> RECEIVING --last byte--> ANSWERING --response sent--> IDLE
+                                                      |
+                                                      '--> STREAMING --last chunk--> IDLE
+
+It becomes CLOSING after a timeout, an error in the request or `Connection: close`, and when the node stops. A connection that
+begins with the preface of HTTP/2 continues in `hraft.http.http2`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from enum import Enum
+from typing import Any, Protocol, TypeAlias
+
+from twisted.internet import protocol
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall, IPushProducer, IReactorTime, ITCPTransport
+from twisted.internet.protocol import connectionDone
+from twisted.python.failure import Failure
+from twisted.web.http import datetimeToString
+from twisted.web.server import version
+from zope.interface import implementer
+
+from hraft import limits
+from hraft.http.http2 import PREFACE, Application, Http2Connection
+from hraft.http.memory import UNCOUNTED_BYTES, MemoryBudget
+from hraft.http.messages import CLOSE, CLUSTER, Request, Response, address_of, chunk, encode_response
+from hraft.http.problems import NOT_DONE, Problem, stopping
+from hraft.http.request_parser import RequestParser
+from hraft.http.resource import ApiResource
+from hraft.http.streams import StreamedResponse, Streaming
+from hraft.http.turns import Scheduler
+from hraft.net.sockets import send
+from hraft.turn_share import SLICE_SECONDS, DeferredCall
+
+#: Large responses are written to the transport in portions of this size, as the client reads.
+ANSWER_PORTION_BYTES = 64 * 1024
+#: Portions that are written in one turn of the reactor. A fast client can take 30 MB without a pause.
+ANSWER_PORTIONS_COUNT = 64
+#: Data that is read while the client waits for a response.
+PIPELINED_BYTES = 16 * 1024
+#: How long the requests that one client has sent ahead are answered before other clients get their turn.
+PIPELINED_SECONDS = SLICE_SECONDS
+#: How long a refused client may continue to send, so that it reads the response before the connection closes.
+REFUSED_LINGER_SECONDS = 2.0
+#: How long a closing connection may take to deliver what was written to it.
+HTTP_CLOSE_TIMEOUT_SECONDS = 15.0
+#: A new connection is not considered idle before this time.
+HTTP_GRACE_SECONDS = 0.1
+
+
+class Answering(Protocol):
+    """The application that a site serves."""
+
+    #: Sent in each response, if it is not empty.
+    cluster: bytes
+    #: Answers the requests of HTTP/2 connections. None: there are none.
+    http2: Application | None
+    #: Routes and executes each request.
+    resource: ApiResource
+    #: The parts that must be stopped with the site.
+    streaming: Sequence[Streaming]
+
+    def check_head(self, request: Request, body_bytes: int | None) -> Problem | Deferred[Problem | None] | None:
+        """Return why a request is refused before its body has arrived, or None."""
+
+
+class Site(Protocol):
+    """The parts of `hraft.http.site.HttpSite` that a connection uses."""
+
+    api: Answering
+    clock: IReactorTime
+    scheduler: Scheduler
+    memory: MemoryBudget
+    common: ServerHeaders
+
+    def opened(self, connection: Connection) -> None: ...
+
+    def refused(self, connection: Connection) -> None: ...
+
+    def closed(self, connection: Connection) -> None: ...
+
+
+class ServerHeaders:
+    """The headers of all responses: the server, the date and the cluster. Rendered once per second."""
+
+    def __init__(self, cluster: bytes) -> None:
+        self._cluster_line = b"%b: %b\r\n" % (CLUSTER, cluster) if cluster else b""
+        self.lines = b""
+        self.valid_until_seconds = -1.0
+
+    def renewed(self, now: float) -> bytes:
+        """Render and return `lines` again."""
+        self.valid_until_seconds = now // 1 + 1
+        self.lines = b"Server: %b\r\nDate: %b\r\n%b" % (version, datetimeToString(), self._cluster_line)
+        return self.lines
+
+
+class State(Enum):
+    """What a connection does. The timeouts of requests only run while the node waits for the client."""
+
+    #: It waits for the next request, for IDLE_CONNECTION_TIMEOUT_SECONDS.
+    IDLE = "idle"
+    #: It waits for the rest of a request, until REQUEST_TIMEOUT_SECONDS after its first byte.
+    RECEIVING = "receiving"
+    #: The client waits for a response, or until other clients have had their turn.
+    ANSWERING = "answering"
+    #: The client receives a response without a known end.
+    STREAMING = "streaming"
+    #: The last response was written. Further data is discarded.
+    CLOSING = "closing"
+
+
+#: To look them up in the class would take 0.2 µs each time.
+IDLE, RECEIVING, ANSWERING, STREAMING, CLOSING = State
+
+
+@implementer(IPushProducer)
+class HttpConnection(protocol.Protocol):
+    """Answers the requests of one client. At most one timer runs, and it is rarely rescheduled."""
+
+    transport: Any
+
+    def __init__(self, site: Site, refusal: Problem | None = None) -> None:
+        """`refusal`: the error that the client gets as soon as it connects."""
+        self._site = site
+        self._clock = site.clock
+        self._scheduler = site.scheduler
+        self._memory = site.memory
+        self._refusal = refusal
+        self._requests = RequestParser()
+        self.serve(site.api, site.common)
+        self._state = IDLE
+        #: When the node began to wait for the client, in the states IDLE and RECEIVING.
+        self._waiting_since_seconds = 0.0
+        self._timer: IDelayedCall | None = None
+        self._has_asked = False
+        #: Has taken over the connection, if the client uses HTTP/2.
+        self._successor: Http2Connection | None = None
+
+        # --- the current request
+        self._current_request: Request | None = None
+        self._waiting: Deferred[Response] | None = None
+        #: The check of a request whose body has not arrived yet. It is asynchronous if a password has to be hashed.
+        self._checking: Deferred[Problem | None] | None = None
+        #: `_serve` is running. It continues with the next request, so `_answered` must not.
+        self._is_serving = False
+        #: Serves more pipelined requests, or sends more of a large response, after other clients have had their turn.
+        self._later: DeferredCall | None = None
+        #: Close the connection after the current response.
+        self._is_last = False
+
+        # --- responses and back-pressure
+        #: Responses to pipelined requests, sent with one write.
+        self._unsent = b""
+        #: The part of a large response that was not written yet.
+        self._rest = memoryview(b"")
+        #: The current response without a known end.
+        self._streamed: Http1Stream | None = None
+        #: The transport's write buffer is full: the client does not read its responses fast enough.
+        self._is_full = False
+        #: Reading from the transport is paused.
+        self._is_paused = False
+
+    def serve(self, api: Answering, common: ServerHeaders) -> None:
+        """Let this API answer from the next request on."""
+        self._api = api
+        self._common = common
+        self._requests.check_cluster(api.cluster)
+
+    # --- connection lifecycle --------------------------------------------------------------------
+
+    def connectionMade(self) -> None:
+        if ITCPTransport.providedBy(self.transport):
+            self.transport.setTcpNoDelay(True)
+        self.transport.registerProducer(self, True)
+        self._site.opened(self)
+        if self._refusal is None:
+            self._wait(self._clock.seconds())
+        else:
+            self.refuse(self._refusal)
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        successor, self._successor = self._successor, None
+        if successor is not None:
+            successor.connectionLost(reason)
+            return
+        self._state = CLOSING
+        self._stop()
+        self._rest = memoryview(b"")
+        self._memory.hold(self, 0)
+        self._site.closed(self)
+
+    def _stop(self) -> None:
+        """End everything that happens for this client, and release the memory of its requests."""
+        for call in (self._timer, self._later):
+            if call is not None:
+                call.cancel()
+        self._timer = self._later = None
+        waiting, checking, streamed = self._waiting, self._checking, self._streamed
+        # Before they are cancelled: a cancelled request would still answer.
+        self._current_request = self._waiting = self._checking = self._streamed = None
+        for deferred in (waiting, checking):
+            if deferred is not None:
+                deferred.cancel()
+        if streamed is not None:
+            streamed.ended()
+        self._requests.close()
+
+    def finish(self, is_fresh: bool) -> None:
+        """Close because the node is stopping, after the response to the current request.
+
+        If the client `is_fresh`, its first request is probably in transit. It gets a response and not a closed connection.
+        """
+        if self._current_request is not None:
+            self._is_last = True
+        elif self._requests.size_bytes or self._requests.headers is not None:
+            self.refuse(stopping())
+        elif is_fresh and self._state is IDLE:
+            self._refusal = stopping()
+            self._start_timer(HTTP_GRACE_SECONDS, self._close)
+        elif self._state is not CLOSING:
+            self._close()
+
+    def refuse(self, problem: Problem) -> None:
+        """Discard all unanswered requests, send an error response and close.
+
+        Closing a socket with unread data resets the connection, and the client may lose the response. Therefore incoming data
+        is read and discarded for REFUSED_LINGER_SECONDS.
+        """
+        if self._state is CLOSING:
+            return
+        self._end(problem.encoded())
+        self._site.refused(self)
+        self._start_timer(REFUSED_LINGER_SECONDS, self._close)
+
+    def cut(self) -> None:
+        """Close, but send the remaining data first if the client is still reading."""
+        if self._is_full:
+            self.abort()
+        else:
+            self._close()
+
+    def abort(self) -> None:
+        """Close at once and discard unsent data."""
+        self._state = CLOSING
+        self.transport.abortConnection()
+
+    def _close(self) -> None:
+        """Close after sending all data, at the latest after HTTP_CLOSE_TIMEOUT_SECONDS (O4)."""
+        if self._state is not CLOSING:
+            self._end(b"")
+        self._start_timer(HTTP_CLOSE_TIMEOUT_SECONDS, self.transport.abortConnection)
+        self.transport.unregisterProducer()
+        self.transport.loseConnection()
+
+    def _end(self, last: bytes) -> None:
+        """Write all responses and then these bytes, and discard what the client sends from now on."""
+        self._state = CLOSING
+        unsent, rest = self._unsent, self._rest
+        self._unsent, self._rest = b"", memoryview(b"")
+        self._stop()
+        self._memory.hold(self, len(rest))
+        if unsent or rest or last:
+            send(self.transport, b"".join((unsent, rest, last)))
+        if self._is_paused:
+            self._is_paused = False
+            self.transport.resumeProducing()
+
+    @property
+    def turn(self) -> tuple[bool, float] | None:
+        """Return whether the client ever sent a request, and since when the node waits for the client.
+
+        None while the client waits for the node, or the connection is closing.
+        """
+        is_waiting = self._state in (IDLE, RECEIVING)
+        return (self._has_asked, self._waiting_since_seconds) if is_waiting else None
+
+    # --- requests and responses ------------------------------------------------------------------
+
+    def dataReceived(self, data: bytes) -> None:
+        if self._state is CLOSING:
+            if self._successor is not None:
+                self._successor.dataReceived(data)
+            return
+        if not self._has_asked:
+            if self._refusal is not None:
+                self.refuse(self._refusal)
+                return
+            # With a `haproxy:` endpoint, the address is only known when the first data has arrived.
+            self._requests.peer = address_of(self.transport.getPeer())
+        self._requests.unread += data
+        if not self._has_asked and self._requests.unread[:4] == PREFACE and self._api.http2 is not None:
+            self._continue_with(Http2Connection(self._site, self._api.http2), bytes(self._requests.unread))
+        elif self._current_request is not None or self._later is not None:
+            self._set_reading()
+        elif self._scheduler.is_batching and self._state is IDLE and self._has_asked:
+            self._state = ANSWERING
+            self._later = self._scheduler.later(self._serve)
+        else:
+            self._serve()
+
+    def _continue_with(self, successor: Http2Connection, received: bytes) -> None:
+        """Let another protocol serve this client from its first byte on."""
+        self._state = CLOSING
+        self._stop()
+        self.transport.unregisterProducer()
+        self._successor = successor
+        successor.makeConnection(self.transport)
+        self._site.closed(self)
+        successor.dataReceived(received)
+
+    def _serve(self, began_seconds: float | None = None) -> None:
+        """Answer the received requests in order, until one is asynchronous or it is the turn of other clients.
+
+        `began_seconds` is when this connection began to use the reactor's time; the default is now.
+        """
+        self._is_serving = True
+        self._later = None
+        requests, scheduler, clock = self._requests, self._scheduler, self._clock
+        if began_seconds is None:
+            began_seconds = clock.seconds()
+        is_first = True
+        try:
+            while self._current_request is None and requests.unread and not (self._is_full or self._rest):
+                if scheduler.is_over or not (is_first or clock.seconds() - began_seconds < PIPELINED_SECONDS):
+                    self._later = scheduler.later(self._serve)
+                    break
+                request = requests.next()
+                if request is None:
+                    self._check_head()
+                    break
+                is_first = False
+                self._current_request = request
+                self._state = ANSWERING
+                self._has_asked = True
+                if requests.is_last:
+                    self._is_last = True
+                response = self._api.resource.respond(request)
+                if isinstance(response, Response):
+                    self._answered(response)
+                else:
+                    self._waiting = response
+                    response.addCallback(self._answered)
+        except Problem as problem:
+            self.refuse(problem)
+        except Exception:
+            self.abort()  # A defect. In a later turn, the reactor does not know which connection to close.
+            raise
+        finally:
+            self._is_serving = False
+        if self._unsent:
+            scheduler.send(self._send)
+        now = clock.seconds()
+        scheduler.spend(now - began_seconds)
+        if self._state is CLOSING:
+            return
+        if self in self._memory.held:
+            self._count()
+        self._wait(now)
+
+    def _check_head(self) -> None:
+        """Refuse a request before its body arrives: without permission, or if there is no memory for it."""
+        requests = self._requests
+        if requests.size_bytes > UNCOUNTED_BYTES and not self._count():
+            raise self._memory.refusal()
+        request = requests.new_head()
+        if request is None:
+            return
+        problem = self._api.check_head(request, requests.body_bytes)
+        if isinstance(problem, Deferred):
+            self._checking = problem
+            problem.addCallback(self._head_checked)
+        elif problem is not None:
+            raise problem
+        else:
+            self._invite()
+
+    def _head_checked(self, problem: Problem | None) -> None:
+        if self._checking is None:  # The check was synchronous, or the connection was closed meanwhile.
+            return
+        self._checking = None
+        if problem is None:
+            self._invite()
+            self._set_reading()
+        else:
+            self.refuse(problem)
+
+    def _invite(self) -> None:
+        """Ask for the body of the next request, if the client waits for that."""
+        if self._requests.expects_continue:
+            self._unsent += b"HTTP/1.1 100 Continue\r\n\r\n"
+            self._send()
+
+    def _answered(self, response: Response) -> None:
+        if self._scheduler.is_over and not self._is_serving:
+            # One event can answer many requests, for example a heartbeat response that confirms the leader.
+            self._scheduler.later(lambda: self._answered(response))
+            return
+        request, self._waiting = self._current_request, None
+        if request is None:  # The client has disconnected.
+            return
+        now = self._clock.seconds()
+        common = self._common
+        lines = common.lines if now < common.valid_until_seconds else common.renewed(now)
+        is_without_body = request.method == b"HEAD"
+        if response.stream is not None and CLOSE in response.headers:
+            self._is_last = True
+        elif self._is_last:
+            lines += b"Connection: close\r\n"
+        if response.stream is not None and not is_without_body:
+            self._stream(response, lines)
+            return
+        self._current_request = None
+        if len(response.body) > ANSWER_PORTION_BYTES and not is_without_body:
+            self._rest = memoryview(response.body)
+            if self._count():
+                is_without_body = True  # `_send` sends it in portions.
+            else:
+                self._rest = memoryview(b"")
+                response = self._memory.undelivered(request.method).response(request.method)
+        self._unsent += encode_response(response, lines, is_without_body)
+        if self._rest or len(self._unsent) > PIPELINED_BYTES:
+            self._send()
+        if self._is_last and not self._rest:
+            self._close()
+        elif not self._is_serving and self._later is None:
+            self._serve(now)
+
+    def _stream(self, response: Response, lines: bytes) -> None:
+        """Begin a response without a known end. An HTTP/1.0 client needs no chunks, because its connection ends with it."""
+        assert response.stream is not None
+        self._state = STREAMING
+        is_chunked = not self._requests.is_http_1_0
+        lines += b"Transfer-Encoding: chunked\r\n" if is_chunked else b""
+        self._unsent += encode_response(response, lines)
+        self._send()
+        self._streamed = Http1Stream(self, self.transport, self._memory, is_chunked)
+        if self._is_full:
+            self._streamed.pause()
+        response.stream(self._streamed)
+
+    def _send(self) -> None:
+        unsent, self._unsent = self._unsent, b""
+        if unsent:
+            send(self.transport, unsent)
+        if self._rest:
+            self._send_portions()
+
+    def _send_portions(self) -> None:
+        for _ in range(ANSWER_PORTIONS_COUNT):
+            if not self._rest or self._is_full:
+                return
+            portion, self._rest = self._rest[:ANSWER_PORTION_BYTES], self._rest[ANSWER_PORTION_BYTES:]
+            send(self.transport, bytes(portion))
+        if self._rest and not self._is_full:
+            self._later = self._scheduler.later(self._continue_sending)
+
+    def _continue_sending(self) -> None:
+        self._later = None
+        self.resumeProducing()
+
+    def _count(self) -> bool:
+        """Update the memory budget with the data held for this client. Return False if the budget is exhausted."""
+        body_bytes = 0 if self._current_request is None else len(self._current_request.body)
+        size_bytes = self._requests.size_bytes + len(self._rest) + body_bytes
+        return self._memory.hold(self, size_bytes if size_bytes > UNCOUNTED_BYTES else 0)
+
+    # --- timeouts --------------------------------------------------------------------------------
+
+    def _wait(self, now: float) -> None:
+        """Enter the state that follows from what has arrived and what was answered, and start its timeout."""
+        requests = self._requests
+        is_receiving = bool(requests.unread) or requests.headers is not None
+        if is_receiving or self._is_paused:
+            self._set_reading()
+        was_receiving = self._state is RECEIVING
+        if self._current_request is not None or self._later is not None:
+            if not was_receiving and self._state is not STREAMING:
+                self._state = ANSWERING  # A request in transit keeps its timeout, even on a busy node.
+            return
+        is_receiving = is_receiving and not self._is_full
+        if is_receiving and was_receiving:
+            return  # More data of the same request does not extend its timeout.
+        self._state = RECEIVING if is_receiving else IDLE
+        self._waiting_since_seconds = now
+        if self._timer is None:
+            self._timer = self._clock.callLater(self._timeout_seconds, self._close_idle_connection)
+        elif is_receiving and self._timer.getTime() > now + self._timeout_seconds:  # An earlier timer restarts itself.
+            self._timer.reset(self._timeout_seconds)
+
+    @property
+    def _timeout_seconds(self) -> float:
+        is_receiving = self._state is RECEIVING
+        return limits.REQUEST_TIMEOUT_SECONDS if is_receiving else limits.IDLE_CONNECTION_TIMEOUT_SECONDS
+
+    def _close_idle_connection(self) -> None:
+        """Close the connection if it was idle for too long, or with 408 if its request is still incomplete.
+
+        The timer is not rescheduled for each request, so it can fire early.
+        """
+        self._timer = None
+        if self._state not in (IDLE, RECEIVING):
+            return
+        seconds_left = self._waiting_since_seconds + self._timeout_seconds - self._clock.seconds()
+        if seconds_left > 0:
+            self._timer = self._clock.callLater(seconds_left, self._close_idle_connection)
+        elif self._state is RECEIVING:
+            detail = f"the request did not arrive completely within {limits.REQUEST_TIMEOUT_SECONDS:g} s"
+            self.refuse(Problem(408, "too_slow", detail, outcome=NOT_DONE))
+        else:
+            self._close()
+
+    def _start_timer(self, seconds: float, function: Callable[[], object]) -> None:
+        """Replace the timer, because the connection is closing."""
+
+        def due() -> None:
+            self._timer = None
+            function()
+
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = self._clock.callLater(seconds, due)
+
+    # --- back-pressure ---------------------------------------------------------------------------
+
+    def pauseProducing(self) -> None:
+        """Stop reading and answering, because the client does not read its responses."""
+        self._is_full = True
+        if self._streamed is not None:
+            self._streamed.pause()
+        self._set_reading()
+
+    def resumeProducing(self) -> None:
+        self._is_full = False
+        if self._state is CLOSING:
+            self._memory.hold(self, 0)  # All written data was sent.
+            return
+        self._send()
+        if self._streamed is not None:
+            self._streamed.resume()
+        if self._is_full:
+            return
+        if self._is_last and self._current_request is None and not self._rest:
+            self._close()
+        elif self._current_request is None and self._later is None:
+            self._serve()
+        else:
+            self._set_reading()
+
+    def stopProducing(self) -> None:
+        """Do nothing: `connectionLost` follows."""
+
+    def _set_reading(self) -> None:
+        """Pause or resume the transport.
+
+        Reading continues while a request is answered, to detect a disconnect, but only up to PIPELINED_BYTES.
+        """
+        if self._state is CLOSING:
+            return
+        is_answering = self._current_request is not None or self._later is not None
+        is_ahead = is_answering and len(self._requests.unread) > PIPELINED_BYTES
+        is_paused = is_ahead or self._is_full or self._checking is not None
+        if is_paused != self._is_paused:
+            self._is_paused = is_paused
+            if is_paused:
+                self.transport.pauseProducing()
+            else:
+                self.transport.resumeProducing()
+
+    def stream_ended(self) -> None:
+        """Continue with the next request after a response without a known end."""
+        if self._state is not STREAMING:
+            return
+        streamed, self._streamed, self._current_request = self._streamed, None, None
+        if streamed is not None:
+            streamed.ended()
+        if self._is_last:
+            self._close()
+        elif not self._is_serving:
+            self._serve()
+
+
+Connection: TypeAlias = HttpConnection | Http2Connection
+
+
+class Http1Stream(StreamedResponse):
+    """The body of a response without a known end, on the HTTP port."""
+
+    def __init__(self, connection: HttpConnection, transport: Any, memory: MemoryBudget, is_chunked: bool) -> None:
+        self._connection = connection
+        self._producer: IPushProducer | None = None
+        self._is_full = False
+        self.transport = transport
+        self.memory = memory
+        self.is_chunked = is_chunked
+        self.when_ended = None
+
+    # --- called by what writes the body ----------------------------------------------------------
+
+    def register(self, producer: IPushProducer) -> None:
+        self._producer = producer
+        if self._is_full:
+            producer.pauseProducing()
+
+    def write(self, data: bytes) -> None:
+        if data:  # An empty chunk would end the response.
+            send(self.transport, chunk(data) if self.is_chunked else data)
+
+    def write_framed(self, data: bytes) -> None:
+        if data:
+            send(self.transport, data)
+
+    def finish(self) -> None:
+        self._producer = None
+        if self.is_chunked:
+            send(self.transport, b"0\r\n\r\n")
+        self._connection.stream_ended()
+
+    def abort(self) -> None:
+        self._connection.abort()
+
+    # --- called by the connection ----------------------------------------------------------------
+
+    def pause(self) -> None:
+        """Stop writing: the client does not read fast enough."""
+        self._is_full = True
+        if self._producer is not None:
+            self._producer.pauseProducing()
+
+    def resume(self) -> None:
+        """Continue to write."""
+        self._is_full = False
+        if self._producer is not None:
+            self._producer.resumeProducing()
+
+    def ended(self) -> None:
+        """Release everything that refers to this response."""
+        producer, self._producer = self._producer, None
+        if producer is not None:
+            producer.stopProducing()
+        when_ended, self.when_ended = self.when_ended, None
+        if when_ended is not None:
+            when_ended()

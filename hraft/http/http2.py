@@ -1,0 +1,565 @@
+# mypy: allow-untyped-calls
+"""HTTP/2 connections: many requests at a time, each in a stream of its own. The library `h2` knows the protocol.
+
+    client --bytes--> Http2Connection --Http2Stream--> application --> Http2Stream --bytes--> client
+
+This module connects `h2` with a transport, and limits what clients can send and leave unread. It knows nothing of what the
+requests mean: an `Application` gets each new stream and returns the `Receiver` of its data.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, Protocol, TypeAlias
+
+from h2.config import H2Configuration
+from h2.connection import H2Connection
+from h2.errors import ErrorCodes
+from h2.events import (
+    ConnectionTerminated,
+    DataReceived,
+    Event,
+    RemoteSettingsChanged,
+    RequestReceived,
+    StreamEnded,
+    StreamReset,
+    WindowUpdated,
+)
+from h2.exceptions import H2Error
+from h2.settings import SettingCodes, Settings
+from hyperframe.frame import GoAwayFrame
+from twisted.internet import protocol
+from twisted.internet.interfaces import IDelayedCall, IPushProducer, IReactorTime, ITCPTransport
+from twisted.internet.protocol import connectionDone
+from twisted.python.failure import Failure
+from zope.interface import implementer
+
+from hraft import limits
+from hraft.http.memory import UNCOUNTED_BYTES, MemoryBudget
+from hraft.http.messages import address_of
+from hraft.http.problems import Problem
+from hraft.http.turns import Scheduler
+from hraft.net.sockets import lose_after, send
+from hraft.turn_share import SLICE_SECONDS, DeferredCall
+
+#: Every connection begins with this (RFC 9113, Section 3.4). There is no such method in HTTP/1.1.
+PREFACE: Final = b"PRI "
+#: Streams that a client may have open.
+STREAMS_COUNT = 1_000
+#: Size of the decoded headers of a request, with 32 bytes for each.
+HEADERS_BYTES = 32 * 1024
+#: How much a client may send ahead, in one stream and in all.
+STREAM_WINDOW_BYTES = 256 * 1024
+CONNECTION_WINDOW_BYTES = 1024 * 1024
+#: Data that is parsed without looking at the clock.
+PARSED_BYTES = 1024
+#: Data that is sent for one stream before the next one has its turn, and such portions in one turn of the reactor.
+PORTION_BYTES = 64 * 1024
+PORTIONS_COUNT = 64
+#: Cancelled requests, and frames that need nothing but an acknowledgement, which a client may send within IDLE_FRAMES_SECONDS.
+IDLE_FRAMES_COUNT = 1_000
+IDLE_FRAMES_SECONDS = 10.0
+#: How often a connection looks for streams whose client does not continue to send or to read.
+CHECK_SECONDS = 5.0
+#: A client whose machine does not acknowledge any data is disconnected after this time.
+VANISHED_SECONDS = 60.0
+#: How long a closing connection may take to deliver what was written to it.
+CLOSE_TIMEOUT_SECONDS = 5.0
+
+Headers: TypeAlias = "tuple[tuple[bytes, bytes], ...]"
+
+
+class Receiver(Protocol):
+    """Receives the data of one stream."""
+
+    @property
+    def is_busy(self) -> bool:
+        """Return whether the node is doing something for the client, so that the connection is in use."""
+
+    def received(self) -> None:
+        """Take data from `Http2Stream.unread`, or leave it there until there is more."""
+
+    def ended(self) -> None:
+        """The client will send no more in this stream."""
+
+    def paused(self) -> None:
+        """The client does not read fast enough."""
+
+    def resumed(self) -> None:
+        """The client has read enough for more data."""
+
+    def stopping(self) -> None:
+        """The node stops: end a response without a known end."""
+
+    def closed(self) -> None:
+        """The stream is over, because of `finish`, a cancellation or a lost connection. Called once."""
+
+
+Application: TypeAlias = "Callable[[Http2Stream], Receiver]"
+
+
+class Site(Protocol):
+    """The parts of `hraft.http.site.HttpSite` that a connection uses."""
+
+    clock: IReactorTime
+    scheduler: Scheduler
+    memory: MemoryBudget
+
+    def opened(self, connection: Any) -> None: ...
+
+    def refused(self, connection: Any) -> None: ...
+
+    def closed(self, connection: Any) -> None: ...
+
+
+class _H2(H2Connection):
+    """Remembers fewer closed streams than the 65,536 of `h2`, which would need some MiB for each connection."""
+
+    MAX_CLOSED_STREAMS = 2 * STREAMS_COUNT
+
+
+class Http2Stream:
+    """One request and its response.
+
+    The response consists of `headers`, data and `trailers`. Without data, `trailers` can be all of it.
+    """
+
+    def __init__(self, connection: Http2Connection, number: int, headers: Headers, peer: str) -> None:
+        self._connection = connection
+        self.number = number
+        self.headers = dict(headers)
+        #: The client's address.
+        self.peer = peer
+        self.receiver: Receiver | None = None
+        self.is_over = False
+        #: Received data that the receiver has not taken yet.
+        self.unread = bytearray()
+        #: Its size, as long as the client must not send more instead.
+        self.unacknowledged_bytes = 0
+        self.is_reading = True
+        #: The client will send no more.
+        self.is_half_closed = False
+        #: What was not sent yet.
+        self.response_headers: Headers = ()
+        self.unsent = bytearray()
+        self.trailers: Headers | None = None
+        self._has_begun = False
+        #: The client does not read fast enough.
+        self.is_full = False
+        #: Since when the node waits until the client continues to send or to read.
+        self.waiting_since_seconds: float | None = None
+
+    def send(self, data: bytes = b"", headers: Headers = (), trailers: Headers | None = None) -> None:
+        """Send a part of the response, or all of it. `headers` only matter the first time, and `trailers` end the stream."""
+        if self.is_over or self.trailers is not None:
+            return
+        if not self._has_begun:
+            self._has_begun, self.response_headers = True, headers
+        self.unsent += data
+        self.trailers = trailers
+        self._connection.wants_to_send(self)
+
+    def set_reading(self, is_reading: bool) -> None:
+        """Let the client send as much as it can, or only what its window still allows."""
+        self.is_reading = is_reading
+        if is_reading:
+            self._connection.acknowledge(self)
+
+    def close(self) -> None:
+        """Forget the receiver, and tell it."""
+        self.is_over = True
+        receiver, self.receiver = self.receiver, None
+        self.unread, self.unsent = bytearray(), bytearray()
+        if receiver is not None:
+            receiver.closed()
+
+
+@implementer(IPushProducer)
+class Http2Connection(protocol.Protocol):
+    """Serves one client. Data is parsed and sent in small portions, so that other clients have their turn."""
+
+    transport: Any
+
+    def __init__(self, site: Site, application: Application) -> None:
+        self._site = site
+        self._clock = site.clock
+        self._scheduler = site.scheduler
+        self._memory = site.memory
+        self._application = application
+        self._h2 = _H2(H2Configuration(client_side=False, header_encoding=None, validate_outbound_headers=False))
+        self._h2.local_settings = Settings(
+            client=False,
+            initial_values={
+                SettingCodes.MAX_CONCURRENT_STREAMS: STREAMS_COUNT,
+                SettingCodes.MAX_HEADER_LIST_SIZE: HEADERS_BYTES,
+                SettingCodes.INITIAL_WINDOW_SIZE: STREAM_WINDOW_BYTES,
+            },
+        )
+        self._h2.decoder.max_header_list_size = HEADERS_BYTES
+        self._streams: dict[int, Http2Stream] = {}
+        self._peer = ""
+        self._has_asked = False
+        #: When the connection was made, or its last stream has ended.
+        self._idle_since_seconds = 0.0
+        #: Checks the streams, or ends a closing connection.
+        self._timer: IDelayedCall | None = None
+        #: New requests are refused, and the connection closes after the last response.
+        self._is_finishing = False
+        #: The last data was written, and what the client sends is discarded.
+        self._is_closing = False
+
+        # --- receiving
+        self._unread = bytearray()
+        self._is_parsing = False
+        #: Parses and sends more after other clients have had their turn.
+        self._later: DeferredCall | None = None
+        self._is_paused = False
+        self._idle_frames_count = 0
+        self._idle_frames_since_seconds = 0.0
+
+        # --- sending
+        #: Streams that have something to send, and may be allowed to. The next one is the first.
+        self._ready: dict[Http2Stream, None] = {}
+        self._is_send_planned = False
+        #: Whether anything was sent since the last frame without a meaning.
+        self._has_sent = False
+        #: The transport's write buffer is full.
+        self._is_full = False
+
+    # --- connection lifecycle --------------------------------------------------------------------
+
+    def connectionMade(self) -> None:
+        if ITCPTransport.providedBy(self.transport):
+            self.transport.setTcpNoDelay(True)
+        lose_after(self.transport, VANISHED_SECONDS)
+        self.transport.registerProducer(self, True)
+        self._peer = address_of(self.transport.getPeer())
+        self._idle_since_seconds = self._clock.seconds()
+        self._site.opened(self)
+        self._h2.initiate_connection()
+        self._h2.increment_flow_control_window(CONNECTION_WINDOW_BYTES)
+        self._plan_send()
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        self._is_closing = True
+        self._stop()
+        self._site.closed(self)
+
+    def _stop(self) -> None:
+        for call in (self._timer, self._later):
+            if call is not None:
+                call.cancel()
+        self._timer = self._later = None
+        self._unread.clear()
+        self._ready.clear()
+        streams, self._streams = self._streams, {}
+        for stream in streams.values():
+            stream.close()
+        self._memory.hold(self, 0)
+
+    @property
+    def turn(self) -> tuple[bool, float] | None:
+        """As that of `HttpConnection`: None while the node works for the client."""
+        is_busy = any(stream.receiver is not None and stream.receiver.is_busy for stream in self._streams.values())
+        return None if is_busy or self._is_closing else (self._has_asked, self._idle_since_seconds)
+
+    def serve(self, api: Any, common: Any) -> None:
+        """Do nothing: only a node with its API has such connections."""
+
+    def finish(self, is_fresh: bool) -> None:
+        """Close after the responses to the current requests, because the node is stopping."""
+        if self._is_finishing or self._is_closing:
+            return
+        self._is_finishing = True
+        # Not with `h2`, which would end the streams, too.
+        goodbye = GoAwayFrame(0, self._h2.highest_inbound_stream_id, ErrorCodes.NO_ERROR)
+        send(self.transport, self._h2.data_to_send() + goodbye.serialize())
+        for stream in list(self._streams.values()):
+            if stream.receiver is not None:
+                stream.receiver.stopping()
+        self._close_if_finished()
+
+    def refuse(self, problem: Problem) -> None:
+        """Make room for another client. This one connects again when it has a request."""
+        if not self._is_closing:
+            self._site.refused(self)
+            self._close(ErrorCodes.NO_ERROR)
+
+    def cut(self) -> None:
+        """Close at once."""
+        self.transport.abortConnection()
+
+    def _close(self, code: ErrorCodes | None) -> None:
+        """Tell the client the reason and close. None: there is nothing to tell."""
+        if self._is_closing:
+            return
+        self._is_closing = True
+        self._stop()
+        if code is not None:
+            self._h2.close_connection(code)
+        send(self.transport, self._h2.data_to_send())
+        if self._is_paused:
+            self.transport.resumeProducing()
+        self._timer = self._clock.callLater(CLOSE_TIMEOUT_SECONDS, self._closed_too_slowly)
+        self.transport.unregisterProducer()
+        self.transport.loseConnection()
+
+    def _closed_too_slowly(self) -> None:
+        self._timer = None
+        self.transport.abortConnection()
+
+    def _close_if_finished(self) -> None:
+        if self._is_finishing and not self._streams:
+            self._close(None)
+
+    # --- receiving -------------------------------------------------------------------------------
+
+    def dataReceived(self, data: bytes) -> None:
+        if not self._is_closing:
+            self._unread += data
+            if self._later is None:
+                self._parse()
+            else:
+                self._set_reading()
+
+    def _parse(self) -> None:
+        """Handle the received frames, until it is the turn of other clients."""
+        self._later = None
+        began_seconds = now = self._clock.seconds()
+        unread, scheduler = self._unread, self._scheduler
+        self._is_parsing = True
+        try:
+            while unread and not self._is_closing:
+                if scheduler.is_over or now - began_seconds >= SLICE_SECONDS:
+                    self._later = scheduler.later(self._parse)
+                    break
+                portion = bytes(unread[:PARSED_BYTES])
+                del unread[:PARSED_BYTES]
+                for event in self._h2.receive_data(portion):
+                    if not self._is_closing:
+                        self._handle(event)
+                now = self._clock.seconds()
+        except H2Error:
+            self._close(None)  # `h2` has written the reason already.
+        finally:
+            self._is_parsing = False
+        if self._is_closing:
+            return
+        self._plan_send()
+        self._set_reading()
+        scheduler.spend(now - began_seconds)
+
+    def _set_reading(self) -> None:
+        """Pause or resume the transport. It is not read while the client does not read, or has sent too much ahead."""
+        is_paused = self._is_full or len(self._unread) > PORTION_BYTES
+        if is_paused != self._is_paused and not self._is_closing:
+            self._is_paused = is_paused
+            if is_paused:
+                self.transport.pauseProducing()
+            else:
+                self.transport.resumeProducing()
+
+    def _handle(self, event: Event) -> None:
+        number: int = getattr(event, "stream_id", None) or 0
+        stream = self._streams.get(number)
+        if isinstance(event, RequestReceived):
+            self._open(number, event.headers)
+        elif isinstance(event, DataReceived):
+            self._take(number, stream, event)
+        elif isinstance(event, StreamEnded):
+            if stream is not None and stream.receiver is not None:
+                stream.is_half_closed = True
+                stream.receiver.ended()
+        elif isinstance(event, WindowUpdated):
+            self._ready.update(dict.fromkeys(self._streams.values()) if stream is None else {stream: None})
+        elif isinstance(event, ConnectionTerminated):
+            self._close(None)
+        else:
+            is_reset = isinstance(event, StreamReset)
+            if is_reset and stream is not None:
+                self._remove(stream)
+            elif isinstance(event, RemoteSettingsChanged) and SettingCodes.INITIAL_WINDOW_SIZE in event.changed_settings:
+                # This changes the windows of all streams, without a WINDOW_UPDATE (RFC 9113, Section 6.9.2).
+                self._ready.update({waiting: None for waiting in self._streams.values() if waiting.unsent})
+            if is_reset or not self._has_sent:
+                self._count_idle_frame()
+            self._has_sent = False
+
+    def _open(self, number: int, headers: Any) -> None:
+        if self._is_finishing:
+            self._reset(number, ErrorCodes.REFUSED_STREAM)
+            return
+        self._has_asked = True
+        stream = self._streams[number] = Http2Stream(self, number, headers, self._peer)
+        stream.receiver = self._application(stream)
+        if self._timer is None:
+            self._timer = self._clock.callLater(CHECK_SECONDS, self._check_streams)
+
+    def _take(self, number: int, stream: Http2Stream | None, event: DataReceived) -> None:
+        size_bytes = event.flow_controlled_length or 0
+        if stream is None or stream.receiver is None:  # The client did not know yet that it is over.
+            self._h2.acknowledge_received_data(size_bytes, number)
+            return
+        stream.unacknowledged_bytes += size_bytes
+        if event.data:
+            stream.unread += event.data
+            stream.receiver.received()
+            if len(stream.unread) > UNCOUNTED_BYTES and not self._count():
+                self.reset(stream)
+                return
+        elif event.stream_ended is None:
+            self._count_idle_frame()
+        if stream.is_reading:
+            self.acknowledge(stream)
+        else:
+            # `h2` collects acknowledgements, and only this call sends them if the client's window is now empty.
+            self._h2.acknowledge_received_data(0, number)
+
+    def acknowledge(self, stream: Http2Stream) -> None:
+        """Let the client send as much again as was received."""
+        size_bytes, stream.unacknowledged_bytes = stream.unacknowledged_bytes, 0
+        if size_bytes and not self._is_closing:
+            self._h2.acknowledge_received_data(size_bytes, stream.number)
+            self._plan_send()
+
+    def _count_idle_frame(self) -> None:
+        """Close if the client causes work without asking for anything, for example cancels each request at once."""
+        now = self._clock.seconds()
+        if now - self._idle_frames_since_seconds >= IDLE_FRAMES_SECONDS:
+            self._idle_frames_since_seconds, self._idle_frames_count = now, 0
+        self._idle_frames_count += 1
+        if self._idle_frames_count > IDLE_FRAMES_COUNT:
+            self._close(ErrorCodes.ENHANCE_YOUR_CALM)
+
+    # --- sending ---------------------------------------------------------------------------------
+
+    def wants_to_send(self, stream: Http2Stream) -> None:
+        """Send what is new in a stream, together with the other responses of this turn."""
+        if len(stream.unsent) > PORTION_BYTES:
+            if not self._count():
+                self.reset(stream)
+                return
+            if not stream.is_full and stream.receiver is not None:
+                stream.is_full = True
+                stream.receiver.paused()
+        self._ready[stream] = None
+        self._plan_send()
+
+    def _plan_send(self) -> None:
+        if not (self._is_send_planned or self._is_parsing):
+            self._is_send_planned = True
+            self._scheduler.send(self._send)
+
+    def _send(self) -> None:
+        self._is_send_planned = False
+        if self._is_closing:
+            return
+        for _ in range(PORTIONS_COUNT):
+            if not self._ready or self._is_full:
+                break
+            sent_bytes = 0
+            while self._ready and sent_bytes < PORTION_BYTES:
+                stream = next(iter(self._ready))
+                del self._ready[stream]
+                sent_bytes += self._send_portion(stream)
+            send(self.transport, self._h2.data_to_send())
+        if self._ready and not self._is_full and self._later is None:
+            self._later = self._scheduler.later(self._parse)
+        data = self._h2.data_to_send()
+        if data:
+            send(self.transport, data)
+        if self in self._memory.held:
+            self._count()
+        self._close_if_finished()
+
+    def _send_portion(self, stream: Http2Stream) -> int:
+        """Send as much as the client allows, up to PORTION_BYTES. Return the size."""
+        if stream.receiver is None:
+            return 0
+        h2, number, unsent, sent_bytes = self._h2, stream.number, stream.unsent, 0
+        if stream.response_headers:
+            h2.send_headers(number, stream.response_headers)
+            stream.response_headers = ()
+            self._has_sent = True
+        while unsent and sent_bytes < PORTION_BYTES:
+            size_bytes = min(len(unsent), h2.local_flow_control_window(number), h2.max_outbound_frame_size)
+            if size_bytes <= 0:
+                return sent_bytes  # Until WindowUpdated.
+            h2.send_data(number, bytes(unsent[:size_bytes]))
+            del unsent[:size_bytes]
+            sent_bytes += size_bytes
+            self._has_sent = True
+            stream.waiting_since_seconds = None
+        if unsent:
+            self._ready[stream] = None
+        elif stream.trailers is not None:
+            if stream.trailers:
+                h2.send_headers(number, stream.trailers, end_stream=True)
+            else:
+                h2.end_stream(number)
+            self._has_sent = True
+            if not stream.is_half_closed:
+                self._reset(number, ErrorCodes.NO_ERROR)
+            self._remove(stream)
+        elif stream.is_full:
+            stream.is_full = False
+            stream.receiver.resumed()
+        return sent_bytes
+
+    def reset(self, stream: Http2Stream, code: ErrorCodes = ErrorCodes.ENHANCE_YOUR_CALM) -> None:
+        """End a stream at once, without the rest of the response."""
+        self._reset(stream.number, code)
+        self._remove(stream)
+        self._plan_send()
+
+    def _reset(self, number: int, code: ErrorCodes) -> None:
+        try:
+            self._h2.reset_stream(number, code)
+        except H2Error:
+            pass  # The client was faster.
+
+    def _remove(self, stream: Http2Stream) -> None:
+        self._streams.pop(stream.number, None)
+        self._ready.pop(stream, None)
+        # Its data also counts for the window of the connection, which would shrink for good (RFC 9113, Section 6.9).
+        size_bytes, stream.unacknowledged_bytes = stream.unacknowledged_bytes, 0
+        if size_bytes:
+            self._h2.acknowledge_received_data(size_bytes, stream.number)
+        self._idle_since_seconds = self._clock.seconds()
+        stream.close()
+        self._close_if_finished()
+
+    def _count(self) -> bool:
+        """Update the memory budget with the data held for this client. Return False if the budget is exhausted."""
+        size_bytes = sum(len(stream.unread) + len(stream.unsent) for stream in self._streams.values())
+        return self._memory.hold(self, size_bytes if size_bytes > UNCOUNTED_BYTES else 0)
+
+    def _check_streams(self) -> None:
+        """Reset streams whose client does not send the rest of a message, or does not read the response."""
+        self._timer = None
+        now = self._clock.seconds()
+        for stream in list(self._streams.values()):
+            if not (stream.unsent or (stream.unread and stream.is_reading)):
+                stream.waiting_since_seconds = None
+            elif stream.waiting_since_seconds is None:
+                stream.waiting_since_seconds = now
+            elif now - stream.waiting_since_seconds >= limits.REQUEST_TIMEOUT_SECONDS:
+                self.reset(stream)
+        if self._streams and not self._is_closing:
+            self._timer = self._clock.callLater(CHECK_SECONDS, self._check_streams)
+
+    # --- called by the transport -----------------------------------------------------------------
+
+    def pauseProducing(self) -> None:
+        """Stop sending, because the client does not read."""
+        self._is_full = True
+        self._set_reading()
+
+    def resumeProducing(self) -> None:
+        self._is_full = False
+        if not self._is_closing:
+            self._send()
+            self._set_reading()
+
+    def stopProducing(self) -> None:
+        """Do nothing: `connectionLost` follows."""

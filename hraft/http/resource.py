@@ -1,0 +1,226 @@
+"""The Klein resource that answers every request.
+
+    HTTP port, gRPC --Request--------------------.
+                                                  >-- respond --> Klein's URL map --> Klein's endpoint --> Response
+    any twisted.web Site --IRequest--> render ---'
+
+Paths are matched before they are percent-decoded, and endpoints get their arguments as bytes: a key is any sequence of bytes, and
+a name may contain an encoded slash. Klein's own `render` supports neither, and takes longer than the rest of a read.
+"""
+
+from __future__ import annotations
+
+import re
+from functools import lru_cache
+from typing import Any, Final
+from urllib.parse import unquote_to_bytes
+
+from klein import Klein
+from klein.resource import KleinResource
+from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.interfaces import IPushProducer
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+from twisted.web.server import NOT_DONE_YET
+from werkzeug.routing import BaseConverter, PathConverter
+
+from hraft import limits
+from hraft.http.memory import MemoryBudget
+from hraft.http.messages import CLUSTER, MEANINGFUL, PERCENT, Request, Response, address_of
+from hraft.http.problems import Problem, too_large, wrong_cluster
+from hraft.http.streams import StreamedResponse
+
+#: Results of the URL map that are cached. All keys share one for each method.
+MATCHES_KEPT_COUNT: Final = 256
+#: The URL of the target `*`, the server as a whole (RFC 9110, Section 9.3.7). No path has a question mark.
+WHOLE_SERVER: Final = "/?*"
+#: The target that clients send to proxies (RFC 9112, Section 3.2.2).
+_ABSOLUTE_FORM: Final = re.compile(rb"(?i:https?)://([^/]+)(/.*)?")
+
+_log = Logger()
+
+
+class _Segment(BaseConverter):
+    """`<name>`: one segment of a path."""
+
+    def to_python(self, value: str) -> bytes:
+        return unquote_to_bytes(value.encode("latin-1"))
+
+
+class _Rest(_Segment, PathConverter):
+    """`<path:name>`: the rest of a path. It may be empty, or begin with a slash as most keys of etcd's clients do."""
+
+    regex = "(?s:.*)"
+    part_isolating = False
+
+
+def new_app() -> Klein:
+    """Return an application for an `ApiResource`. It must get a route for all other paths and methods, `/<path:rest>`."""
+    app = Klein()
+    app.url_map.converters.update(default=_Segment, path=_Rest)
+    app.url_map.merge_slashes = app.url_map.redirect_defaults = False
+    return app
+
+
+class ApiResource(KleinResource):
+    """Serves an application whose endpoints take a Request, return a Response or a Deferred of it, and never fail.
+
+    `cluster` is sent in each response, and `memory` limits what waits for slow watchers.
+    """
+
+    def __init__(self, app: Klein, cluster: bytes = b"", memory: MemoryBudget | None = None) -> None:
+        super().__init__(app)
+        self.app = app
+        self._cluster = cluster
+        self._memory = memory or MemoryBudget()
+        self._urls = app.url_map.bind("")
+        self._cached_match = lru_cache(MATCHES_KEPT_COUNT)(self._match)
+        urls = {rule.rule for rule in app.url_map.iter_rules()}
+        starts = sorted(url.partition("<path:")[0] for url in urls if "<path:" in url)
+        #: Paths with one rule for everything below them, such as /key/.
+        self._leaves = [start.encode() for start in starts if sum(url.startswith(start) for url in urls) == 1]
+
+    def match(self, method: bytes, path: bytes) -> tuple[str, Any]:
+        """Return the name of the endpoint for a request, and its arguments."""
+        for leaf in self._leaves:
+            if path.startswith(leaf):
+                endpoint, (name,) = self._cached_match(method, leaf)
+                rest = path[len(leaf) :]
+                return endpoint, {name: unquote_to_bytes(rest) if PERCENT in rest else rest}
+        return self._cached_match(method, path)
+
+    def _match(self, method: bytes, path: bytes) -> tuple[str, Any]:
+        # Werkzeug would take //key for /key, and `get` for GET. A proxy that restricts paths or methods does not.
+        if path[:1] != b"/" or path[1:2] == b"/":
+            path = b"/?" + path
+        return self._urls.match(path.decode("latin-1"), method.decode("latin-1") if method.isupper() else "?")
+
+    def respond(self, request: Request) -> Response | Deferred[Response]:
+        """Answer a request. Cancel the Deferred when the client has disconnected."""
+        endpoint, arguments = self.match(request.method, request.path)
+        return self.app.execute_endpoint(endpoint, request, **arguments)  # type: ignore[arg-type,return-value]
+
+    def render(self, request: Any) -> Any:
+        """Answer a request of twisted.web."""
+        if request.channel is None:  # The client has disconnected while the application looked for this resource.
+            return NOT_DONE_YET
+        if self._cluster:
+            request.setHeader(CLUSTER, self._cluster)
+            if request.getHeader(CLUSTER) not in (None, self._cluster):
+                return refuse(request, wrong_cluster(self._cluster))
+        prefix, asked = _request_of(request)
+        if len(asked.body) > limits.REQUEST_BODY_BYTES:
+            return refuse(request, too_large(None))
+        exchange = _Exchange(request, self._memory, prefix)
+        if not asked.path:
+            # The links of a page are relative, so its address must end with a slash.
+            where = b"./%b/%b" % (prefix.rpartition(b"/")[2], b"?" + asked.query if asked.query else b"")
+            exchange.send(Response(307, varying=((b"Location", where),)))
+        else:
+            answering: Deferred[Any] = maybeDeferred(self.respond, asked)
+            request.notifyFinish().addErrback(lambda _: answering.cancel())
+            answering.addCallback(exchange.send).addErrback(exchange.fail)
+        return NOT_DONE_YET
+
+
+def refuse(request: Any, problem: Problem) -> bytes:
+    """Set the status and headers of an error in a request of twisted.web, and return the body for `render`."""
+    response = problem.refusal(request.method)
+    _set_head(request, response)
+    return response.body
+
+
+def _set_head(request: Any, response: Response, prefix: bytes = b"") -> None:
+    request.setResponseCode(response.status)
+    request.defaultContentType = None
+    for name, value in (*response.headers, *response.varying):
+        request.responseHeaders.addRawHeader(name, prefix + value if name == b"Location" and value[:1] == b"/" else value)
+    if response.stream is None and response.status != 304:
+        request.setHeader(b"Content-Length", b"%d" % len(response.body))
+
+
+def _request_of(request: Any) -> tuple[bytes, Request]:
+    """Return the path at which the resource is mounted, and a request of twisted.web as handlers see it.
+
+    The path of the request is empty if nothing follows the prefix, not even a slash.
+    """
+    target, _, query = request.uri.partition(b"?")
+    prefix, path, host = b"", target, request.getHeader(b"host") or b""
+    if target[:1] == b"/":
+        # `postpath` has the segments that are left for this resource, but they are decoded.
+        prefix = target.rsplit(b"/", len(request.postpath))[0]
+        path = target[len(prefix) :]
+    elif (absolute := _ABSOLUTE_FORM.fullmatch(target)) is not None:
+        # twisted.web takes the scheme for a segment, so only the root of a Site gets these.
+        host, path = absolute[1], absolute[2] or b"/"
+    received = request.requestHeaders.getAllRawHeaders()
+    headers = tuple((name.lower(), value) for name, values in received if name.lower() in MEANINGFUL for value in values)
+    request.content.seek(0)  # The application may have read it.
+    body = request.content.read(limits.REQUEST_BODY_BYTES + 1)
+    return prefix, Request(request.method, path, query, body, headers, host, address_of(request.getClientAddress()))
+
+
+class _Exchange(StreamedResponse):
+    """Sends a response through twisted.web. `prefix` is the path at which the resource is mounted."""
+
+    def __init__(self, request: Any, memory: MemoryBudget, prefix: bytes) -> None:
+        self._request = request
+        self._prefix = prefix
+        self._producer: IPushProducer | None = None
+        self.transport = request.transport
+        self.memory = memory
+        self.is_chunked = False
+        self.when_ended = None
+        request.notifyFinish().addBoth(self._ended)
+
+    def send(self, response: Response) -> None:
+        """Send a response, or begin one without a known end."""
+        request = self._request
+        if request is None:  # The client has disconnected.
+            return
+        _set_head(request, response, self._prefix)
+        request.write(response.body)
+        if response.stream is None or request.method == b"HEAD":
+            request.finish()
+        else:
+            self.is_chunked = bool(request.chunked) and not request.responseHeaders.hasHeader(b"Content-Encoding")
+            response.stream(self)
+
+    def fail(self, failure: Failure) -> None:
+        """Log a defect, and close the connection, so that the client does not wait."""
+        _log.failure("a request could not be answered", failure)
+        self.abort()
+
+    def register(self, producer: IPushProducer) -> None:
+        self._producer = producer
+        self._request.registerProducer(producer, True)
+
+    def write(self, data: bytes) -> None:
+        if self._request is not None:
+            self._request.write(data)
+
+    def write_framed(self, data: bytes) -> None:
+        if not self.is_chunked:
+            self.write(data)
+        elif self._request is not None:
+            # twisted.web makes a chunk of each write, but clients of etcd expect one for each message, however large.
+            self.transport.write(data)
+
+    def finish(self) -> None:
+        if self._request is not None:
+            if self._producer is not None:
+                self._producer = None
+                self._request.unregisterProducer()
+            self._request.finish()
+
+    def abort(self) -> None:
+        if self._request is not None:
+            self.transport.abortConnection()
+
+    def _ended(self, _: object) -> None:
+        producer, when_ended = self._producer, self.when_ended
+        self._request = self._producer = self.when_ended = None
+        if producer is not None:
+            producer.stopProducing()
+        if when_ended is not None:
+            when_ended()

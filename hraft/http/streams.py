@@ -1,0 +1,181 @@
+# mypy: allow-untyped-calls
+"""Event streams: responses without a known end that are sent as fast as their clients read."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Generic, Protocol, TypeVar
+
+from twisted.internet.interfaces import IPushProducer
+from zope.interface import implementer
+
+from hraft import limits
+from hraft.http.memory import MemoryBudget
+from hraft.http.messages import CLOSE, headers_of
+from hraft.net.sockets import lose_after
+
+#: A watcher whose machine does not acknowledge any data is disconnected after this time. It is longer than WATCH_UNREAD_SECONDS,
+#: so that a slow watcher still receives the reason.
+WATCH_VANISHED_SECONDS = 60.0
+
+
+class Streaming(Protocol):
+    """A part of the API that sends responses without a known end."""
+
+    #: Whether they continue when the node was removed from its cluster.
+    is_open_after_removal: bool
+
+    def stop(self) -> None:
+        """End all of them, and refuse new ones."""
+
+
+class StreamedResponse(Protocol):
+    """The body of a response without a known end, on the HTTP port or in a twisted.web Site."""
+
+    #: The connection.
+    transport: Any
+    #: The budget for data that waits for the client.
+    memory: MemoryBudget
+    #: Whether `write_framed` takes chunks. HTTP/1.0 has none (RFC 9112, Section 6.1).
+    is_chunked: bool
+    #: Called when the response has ended or the client has disconnected.
+    when_ended: Callable[[], object] | None
+
+    def register(self, producer: IPushProducer) -> None:
+        """Pause and resume a producer as the client reads. Stop it when the client has disconnected."""
+
+    def write(self, data: bytes) -> None:
+        """Send data as one chunk."""
+
+    def write_framed(self, data: bytes) -> None:
+        """Send data that consists of chunks if `is_chunked`."""
+
+    def finish(self) -> None:
+        """End the response."""
+
+    def abort(self) -> None:
+        """Close the connection, so that the client notices that the response is incomplete."""
+
+
+ListenerT = TypeVar("ListenerT")
+_ListenerT = TypeVar("_ListenerT", contravariant=True)
+
+
+class Hub(Protocol[_ListenerT]):
+    """Sends events to streams. Each stream belongs to one listener of the hub."""
+
+    def is_full(self, listener: _ListenerT, /) -> None: ...
+
+    def has_room(self, listener: _ListenerT, /) -> None: ...
+
+    def remove(self, listener: _ListenerT, /) -> None: ...
+
+
+@implementer(IPushProducer)
+class EventStream(Generic[ListenerT]):
+    """The body of a response without a known end. It ends when the client disconnects or the hub calls `end`.
+
+    Memory per client is bounded: the transport buffers at most one portion, and the rest of the current message is shared by all
+    clients that receive it.
+    """
+
+    def __init__(
+        self,
+        response: StreamedResponse,
+        hub: Hub[ListenerT],
+        add: Callable[[EventStream[ListenerT]], ListenerT],
+        is_framed: bool = False,
+    ) -> None:
+        """Start the body of a response. `add` adds the stream to the hub and returns its listener.
+
+        With `is_framed`, the messages are chunks if the response has any. Otherwise, the parts of a large message are separate
+        chunks.
+        """
+        self._response = response
+        self._write_body = response.write_framed if is_framed else response.write
+        self._memory = response.memory
+        self._hub = hub
+        self._listener: ListenerT | None = None
+        #: The current large message, and the part of it that was not written yet.
+        self._message = b""
+        self._rest = memoryview(b"")
+        self._is_over = False
+        #: The transport's write buffer is full.
+        self.is_full = False
+        response.register(self)
+        lose_after(response.transport, WATCH_VANISHED_SECONDS)
+        self._listener = add(self)
+
+    # --- called by the hub -----------------------------------------------------------------------
+
+    def send(self, data: bytes) -> None:
+        """Send a message; a large one in portions, as the client reads. Must not be called while `is_full`."""
+        if len(data) <= limits.WATCH_PORTION_BYTES:
+            self._write(data)
+        elif self._is_over:
+            return
+        elif self._memory.share(data):
+            self._message, self._rest = data, memoryview(data)
+            self._send_rest()
+        else:
+            # The client can resume from its last revision. An error message cannot be sent, because the rest of an earlier
+            # message may have to come first.
+            self._response.abort()
+
+    def end(self, last: bytes) -> None:
+        """Send the last message and close. If another message is incomplete, abort the connection instead."""
+        if self._is_over:
+            return
+        self._is_over = True
+        if self._rest:
+            self._forget_message()
+            self._response.abort()
+        else:
+            self._write_body(last)
+            self._response.finish()
+
+    # --- called by the transport -----------------------------------------------------------------
+
+    def pauseProducing(self) -> None:
+        self.is_full = True
+        if self._listener is not None:
+            self._hub.is_full(self._listener)
+
+    def resumeProducing(self) -> None:
+        self.is_full = False
+        self._send_rest()
+        if self._listener is not None and not self.is_full:
+            self._hub.has_room(self._listener)
+
+    def stopProducing(self) -> None:
+        """The client has disconnected."""
+        self._is_over = True
+        self._forget_message()
+        # Break the reference cycle with the listener, because full garbage collections are rare by design.
+        listener, self._listener = self._listener, None
+        if listener is not None:
+            self._hub.remove(listener)
+
+    def _send_rest(self) -> None:
+        while self._rest and not self.is_full:
+            portion, self._rest = self._rest[: limits.WATCH_PORTION_BYTES], self._rest[limits.WATCH_PORTION_BYTES :]
+            self._write(bytes(portion))
+        if not self._rest:
+            self._forget_message()
+
+    def _forget_message(self) -> None:
+        message, self._message, self._rest = self._message, b"", memoryview(b"")
+        if message:
+            self._memory.unshare(message)
+
+    def _write(self, data: bytes) -> None:
+        if not self._is_over:
+            self._write_body(data)
+
+
+def event_stream_headers(content_type: bytes) -> tuple[tuple[bytes, bytes], ...]:
+    """Return the headers of an event stream. One keeps nginx from buffering it.
+
+    The connection ends with the stream: a client that did not read it would not read the next response either.
+    """
+    return headers_of(content_type, (b"X-Accel-Buffering", b"no"), CLOSE)

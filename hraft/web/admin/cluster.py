@@ -1,0 +1,371 @@
+"""The status and the members of the cluster: the endpoints of hraftd (/status, /join) and those under /v1."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Annotated, Any
+
+import msgspec
+from klein import Klein
+
+from hraft import __version__
+from hraft.auth.logins import Logins
+from hraft.http.messages import DONE, JSON, Request, Response, go_json, headers_of
+from hraft.kv.store import KeyValueStore
+from hraft.member_names import name_of
+from hraft.node import NodeService
+from hraft.node.health import ADVICE, Alarm
+from hraft.peers.interface import MemberChange
+from hraft.web.bodies import decoded, json_response, parse_join
+from hraft.web.parameters import NO_PARAMETERS, bad
+from hraft.web.permissions import ADMIN, OPEN, READER
+from hraft.web.plans import Call, Plan, Read, age_ms
+from hraft.web.routing import Endpoint
+
+# --- changing members and the leader ----------------------------------------------------------------
+
+_Text = Annotated[str, msgspec.Meta(min_length=1)]
+
+
+class AddMember(msgspec.Struct, forbid_unknown_fields=True):
+    """A running node to add to the cluster. With `learner` it stays a learner until it is promoted."""
+
+    id: _Text
+    raft_address: _Text
+    learner: bool = False
+
+
+class TransferTo(msgspec.Struct, forbid_unknown_fields=True):
+    """The next leader; without `to`, the most up-to-date voter."""
+
+    to: str | None = None
+
+
+class MemberAddedDocument(msgspec.Struct):
+    """`role` is voter; or learner, if the node has not caught up or is a read replica."""
+
+    id: str
+    role: str
+
+
+class MemberIdDocument(msgspec.Struct):
+    """The name, or the name and a random number if it belongs to a voter or a former member."""
+
+    id: str
+
+
+class MemberChangedDocument(msgspec.Struct):
+    """The log entry of the change; 0 if nothing had to be changed."""
+
+    id: str
+    index: int
+
+
+class LeaderChangedDocument(msgspec.Struct):
+    """The new leader."""
+
+    leader: str
+
+
+_adding = msgspec.json.Decoder(AddMember)
+_transfers = msgspec.json.Decoder(TransferTo)
+
+
+class MemberApi:
+    """Changes the members and the leader. Works on any node: followers ask the leader."""
+
+    app = Klein()
+
+    @app.route("/v1/cluster/members", methods=["POST"])
+    @Endpoint(
+        ADMIN,
+        "Add a member; it becomes a voter after it has caught up",
+        body=AddMember,
+        responses={200: MemberAddedDocument, 202: MemberAddedDocument},
+        problems=("change_refused", "wrong_peer"),
+    )
+    def add(self, request: Request) -> Plan[Response]:
+        """Add a running node to the cluster."""
+        NO_PARAMETERS.of(request)
+        wanted = decoded(_adding, request.body, 'JSON like {"id":"node3","raft_address":"host3:12000"}')
+
+        def joined(outcome: Any) -> Response:
+            is_done = outcome.role == "voter" or wanted.learner
+            return json_response(MemberAddedDocument(wanted.id, outcome.role), 200 if is_done else 202)
+
+        return Call(lambda node: node.join(wanted.id, wanted.raft_address, None, wanted.learner).addCallback(joined))
+
+    @app.route("/v1/cluster/members/<node>", methods=["DELETE"])
+    @Endpoint(ADMIN, "Remove a member permanently", responses={200: MemberChangedDocument}, problems=("change_refused",))
+    def remove(self, request: Request, node: bytes) -> Plan[Response]:
+        return _change(MemberChange.REMOVE, request, node)
+
+    @app.route("/v1/cluster/members/<node>/replace", methods=["POST"])
+    @Endpoint(
+        ADMIN,
+        "Remove a member that has lost its data, so that a new node can join under its name",
+        responses={200: MemberChangedDocument},
+        problems=("change_refused",),
+    )
+    def replace(self, request: Request, node: bytes) -> Plan[Response]:
+        return _change(MemberChange.REPLACE, request, node)
+
+    @app.route("/v1/cluster/members/<node>/id", methods=["GET"])
+    @Endpoint(ADMIN, "The id with which a node without data joins under this name", responses={200: MemberIdDocument})
+    def id_to_join(self, request: Request, node: bytes) -> Plan[Response]:
+        NO_PARAMETERS.of(request)
+        member = _member_in(node)
+        # The new node stores the id for good, so it must not come from a node that is behind, or is still joining itself.
+        return Call(lambda node: Read((), lambda _: json_response(MemberIdDocument(node.id_to_join(member)))))
+
+    @app.route("/v1/cluster/members/<node>/promote", methods=["POST"])
+    @Endpoint(ADMIN, "Promote a learner to voter", responses={200: MemberChangedDocument}, problems=("change_refused",))
+    def promote(self, request: Request, node: bytes) -> Plan[Response]:
+        return _change(MemberChange.PROMOTE, request, node)
+
+    @app.route("/v1/cluster/transfer", methods=["POST"])
+    @Endpoint(
+        ADMIN,
+        "Transfer leadership to another voter",
+        body=TransferTo,
+        responses={200: LeaderChangedDocument},
+        problems=("change_refused",),
+    )
+    def transfer(self, request: Request) -> Plan[Response]:
+        NO_PARAMETERS.of(request)
+        wanted = decoded(_transfers, request.body, 'JSON like {"to":"node1"}, or empty') if request.body else TransferTo()
+
+        def transferred(outcome: Any) -> Response:
+            return json_response(LeaderChangedDocument(outcome.node_id))
+
+        return Call(lambda node: node.change_member(MemberChange.TRANSFER, wanted.to or "").addCallback(transferred))
+
+
+def _change(change: MemberChange, request: Request, node: bytes) -> Plan[Response]:
+    NO_PARAMETERS.of(request)
+    member = _member_in(node)
+
+    def changed(outcome: Any) -> Response:
+        return json_response(MemberChangedDocument(outcome.node_id, outcome.index))
+
+    return Call(lambda node: node.change_member(change, member).addCallback(changed))
+
+
+def _member_in(segment: bytes) -> str:
+    """Return the node id in a segment of a path."""
+    try:
+        return segment.decode()
+    except UnicodeDecodeError as error:
+        raise bad(f"a member id must be valid UTF-8: {error}") from error
+
+
+# --- status documents -------------------------------------------------------------------------------
+
+
+class LeaderDocument(msgspec.Struct):
+    """The address of the leader; its HTTP address is null as long as it is unknown."""
+
+    id: str
+    raft_address: str
+    http_address: str | None
+
+
+class MemberDocument(LeaderDocument):
+    """A member of the cluster. A replica is a learner until it is promoted.
+
+    The match index, the lag and the last contact are null except on the leader, and on nodes that have recently received them
+    from the leader.
+    """
+
+    voter: bool
+    replica: bool = False
+    leader: bool = False
+    self: bool = False
+    match_index: int | None = None
+    lag: int | None = None
+    last_contact_ms: int | None = None
+
+
+class AlarmDocument(msgspec.Struct):
+    """An active alarm. `members` are the affected members, and `age_seconds` is the time since it began."""
+
+    kind: str
+    members: list[str]
+    detail: str
+    advice: str
+    age_seconds: int
+    index: int | None = None
+    hashes: dict[str, str] = {}
+
+
+class ClusterDocument(msgspec.Struct):
+    """The members as of the last configuration in this node's log."""
+
+    cluster_id: str
+    term: int
+    leader: LeaderDocument | None
+    configuration_committed: bool
+    members: list[MemberDocument]
+    alarms: list[AlarmDocument]
+
+
+def status_document(node: NodeService) -> dict[str, object]:
+    """Return the body of /status: the three fields of hraftd in its order, then our own.
+
+    If no leader is known, its id and address are empty, like Go's zero values.
+    """
+    status, leader = node.status(), node.leader()
+    configuration = status.configuration
+    leader_id = leader.node_id if leader else ""
+    followers = {node_id: address for node_id, address in configuration.members.items() if node_id != leader_id}
+    return {
+        "me": _member(node.node_id, node.raft_address),
+        "leader": _member(leader_id, leader.raft_address if leader else ""),
+        "followers": _members(followers),
+        "role": status.role.value,
+        "term": status.term,
+        "cluster_id": node.cluster_id,
+        "http_address": node.http_address,
+        "leader_http_address": (leader.http_address if leader else None) or "",
+        "voters": _members(configuration.voters),
+        "learners": _members(configuration.learners),
+        "configuration_committed": status.configuration_committed,
+        "last_index": status.last.index,
+        "persisted_index": status.persisted_index,
+        "commit_index": status.commit_index,
+        "applied_index": status.applied_index,
+        "first_index": status.first_index,
+        "snapshot_index": status.snapshot_index,
+        "removed_index": None if node.removal is None else node.removal.index,
+        "version": __version__,
+        "feature_level": configuration.feature_level,
+        "upgrade_waits_for": node.upgrade_waits_for(),
+    }
+
+
+def store_document(node: NodeService) -> dict[str, object]:
+    """Return the status of a node and its store."""
+    store, counts = node.state_machine, {}
+    if isinstance(store, KeyValueStore):
+        counts = {"revision": store.revision, "keys_count": store.count(), "leases_count": store.leases_count}
+        counts["size_bytes"] = store.size_bytes
+    found = node.counts()
+    if found.quota_bytes is not None:
+        counts["quota_bytes"] = found.quota_bytes
+    use = found.disk
+    disk = None if use is None else {**msgspec.structs.asdict(use), "reserve_bytes": found.disk_reserve_bytes}
+    alarms = alarm_documents(node, node.alarms.active)
+    return {**status_document(node), **counts, "age_ms": age_ms(node), "disk": disk, "alarms": alarms}
+
+
+def cluster_document(node: NodeService) -> ClusterDocument:
+    """Return the body of /v1/cluster: the members, with their progress as far as it is known."""
+    status, leader = node.status(), node.leader()
+    leader_id = None if leader is None else leader.node_id
+    members, views = [], node.member_views()
+    for node_id, address in status.configuration.members.items():
+        member = MemberDocument(node_id, address, node.http_address_of(node_id), node_id in status.configuration.voters)
+        member.replica = node_id in status.configuration.replicas
+        member.leader, member.self = node_id == leader_id, node_id == node.node_id
+        view = views.get(node_id)
+        if view is not None:
+            member.match_index, member.lag = view.match_index, view.lag_entries
+            member.last_contact_ms = int(view.silent_seconds * 1000)
+        members.append(member)
+    leader_document = None if leader is None else LeaderDocument(leader.node_id, leader.raft_address, leader.http_address or None)
+    alarms = alarm_documents(node, node.alarms.active)
+    return ClusterDocument(node.cluster_id, status.term, leader_document, status.configuration_committed, members, alarms)
+
+
+def alarm_documents(node: NodeService, alarms: Iterable[Alarm]) -> list[AlarmDocument]:
+    """Return alarms as JSON documents."""
+    return [
+        AlarmDocument(
+            kind=alarm.kind,
+            members=list(map(name_of, alarm.members)),
+            detail=alarm.detail,
+            advice=ADVICE[alarm.kind],
+            age_seconds=int(node.alarms.age_seconds(alarm)),
+            index=alarm.index,
+            hashes=alarm.hashes,
+        )
+        for alarm in alarms
+    ]
+
+
+def _member(node_id: str, address: str) -> dict[str, str]:
+    return {"id": node_id, "address": address}
+
+
+def _members(addresses: Mapping[str, str]) -> list[dict[str, str]]:
+    return [_member(node_id, address) for node_id, address in addresses.items()]
+
+
+# --- status and /join -------------------------------------------------------------------------------
+
+
+_JSON = headers_of(JSON)
+
+
+class DiscoveryDocument(msgspec.Struct):
+    """The status of a node that belongs to a cluster; other nodes add fields (`hraft.server.bootstrap`)."""
+
+    node_id: str
+    life: str = ""
+    is_member: bool = True
+
+
+class ClusterApi:
+    """Returns the state of the cluster as this node knows it, and adds nodes that join by themselves."""
+
+    app = Klein()
+
+    def __init__(self, backups: Callable[[], object], logins: Logins | None) -> None:
+        """`backups` returns the status of scheduled backups. `logins` is None if authentication is off."""
+        self._backups = backups
+        self._logins = logins
+
+    @app.route("/status", methods=["GET"])
+    @Endpoint(READER, is_open_after_removal=True)
+    def status(self, request: Request) -> Plan[Response]:
+        """Return the status of the cluster as this node knows it."""
+        return Call(lambda node: Response(200, _JSON, go_json(status_document(node))))
+
+    @app.route("/v1/status", methods=["GET"])
+    @Endpoint(READER, "Status of this node and its store", responses={200: dict[str, Any]}, is_open_after_removal=True)
+    def store_status(self, request: Request) -> Plan[Response]:
+        """Return the status of this node and its store."""
+        NO_PARAMETERS.of(request)
+        access = {"auth": self._logins is not None, "users_hash": None if self._logins is None else self._logins.users_hash}
+        return Call(lambda node: json_response({**store_document(node), "backups": self._backups(), **access}))
+
+    @app.route("/v1/discovery", methods=["GET"])
+    @Endpoint(
+        OPEN,
+        "Discovery for nodes that start a cluster together (--bootstrap-expect)",
+        responses={200: DiscoveryDocument},
+        is_open_after_removal=True,
+    )
+    def discovery(self, request: Request) -> Plan[Response]:
+        """Report that this node belongs to a cluster, which other nodes can join."""
+        NO_PARAMETERS.of(request)
+        return Call(lambda node: json_response(DiscoveryDocument(node.node_id)))
+
+    @app.route("/v1/cluster", methods=["GET"])
+    @Endpoint(READER, "All members; the leader adds their progress", responses={200: ClusterDocument}, is_open_after_removal=True)
+    def cluster(self, request: Request) -> Plan[Response]:
+        """Return the members of the cluster."""
+        NO_PARAMETERS.of(request)
+        return Call(lambda node: json_response(cluster_document(node)))
+
+    @app.route("/join", methods=["POST"])
+    @Endpoint(ADMIN)
+    def join(self, request: Request) -> Plan[Response]:
+        """Add a node to the cluster. Works on any node. 202: the node is a learner, and becomes a voter when it has caught up."""
+        joiner = parse_join(request.body)
+
+        def joined(outcome: Any) -> Response:
+            return DONE if outcome.role == "voter" else Response(202, _JSON, go_json({"role": outcome.role}))
+
+        node_id = joiner.id or joiner.addr
+        return Call(lambda node: node.join(node_id, joiner.addr, joiner.empty_log, joiner.learner).addCallback(joined))

@@ -1,0 +1,147 @@
+# mypy: allow-untyped-calls
+"""/v1/snapshot: a consistent backup of the whole store."""
+
+from __future__ import annotations
+
+from klein import Klein
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.interfaces import IDelayedCall, IPushProducer, IReactorTime
+from twisted.logger import Logger
+from zope.interface import implementer
+
+from hraft import limits
+from hraft.http.messages import Request, Response, headers_of
+from hraft.http.problems import Problem, stopping
+from hraft.http.streams import StreamedResponse
+from hraft.node import NodeService
+from hraft.node.state_machine import Backup
+from hraft.web.parameters import NO_PARAMETERS
+from hraft.web.permissions import ADMIN
+from hraft.web.plans import Call, Plan
+from hraft.web.routing import Endpoint
+
+_log = Logger()
+
+
+class SnapshotApi:
+    """Streams backups, as fast as their clients read.
+
+    During a backup, the node keeps the old values of all keys that have changed since its start. Therefore the number of backups
+    is limited, and clients that do not read are disconnected. A truncated backup lacks the footer that readers check.
+    """
+
+    app = Klein()
+    is_open_after_removal = False
+
+    def __init__(self, clock: IReactorTime) -> None:
+        self._clock = clock
+        self._streams: set[_Stream] = set()
+        self._waiting_count = 0
+        self._is_stopped = False
+
+    def stop(self) -> None:
+        """Abort all backups."""
+        self._is_stopped = True
+        for stream in list(self._streams):
+            stream.break_off()
+
+    @app.route("/v1/snapshot", methods=["GET"])
+    # A snapshot contains the leases and client sessions of all users, too.
+    @Endpoint(ADMIN, "A backup of the whole store", responses={200: str}, problems=("too_many_backups",))
+    def get(self, request: Request) -> Plan[Response]:
+        """Return a backup that contains everything acknowledged so far."""
+        NO_PARAMETERS.of(request)
+        return Call(self._prepare)
+
+    async def _prepare(self, node: NodeService) -> Response:
+        backups_count = self._waiting_count + len(self._streams)
+        if backups_count >= limits.BACKUPS_COUNT:
+            detail = f"the limit of {backups_count} concurrent backups on this node is reached; use another node"
+            raise Problem(429, "too_many_backups", detail, {b"Retry-After": "10"})
+        self._waiting_count += 1
+        try:
+            await node.confirm_read()
+        finally:
+            self._waiting_count -= 1
+        if self._is_stopped:
+            raise stopping()
+        backup = node.backup()
+        headers = headers_of(b"application/x-ndjson")
+        index = (b"X-Hraft-Index", b"%d" % backup.snapshot.index)
+        return Response(200, headers, varying=(index,), stream=lambda response: self._begin(response, backup))
+
+    def _begin(self, response: StreamedResponse, backup: Backup) -> None:
+        stream = _Stream(response, self._clock)
+        self._streams.add(stream)
+        stream.sending = Deferred.fromCoroutine(self._send(stream, backup))
+
+    async def _send(self, stream: _Stream, backup: Backup) -> None:
+        try:
+            await stream.send(backup)
+        except CancelledError:  # The client has disconnected.
+            pass
+        except Exception:
+            _log.failure("a backup was interrupted")
+            stream.break_off()
+        finally:
+            stream.end()
+            self._streams.discard(stream)
+
+
+@implementer(IPushProducer)
+class _Stream:
+    """Sends one backup, and waits while the client does not read."""
+
+    def __init__(self, response: StreamedResponse, clock: IReactorTime) -> None:
+        self._response = response
+        self._clock = clock
+        self._has_room: Deferred[None] | None = None
+        self._patience: IDelayedCall | None = None
+        self._is_over = False
+        #: Sends all parts. Cancelled when the client has disconnected.
+        self.sending: Deferred[None] | None = None
+        response.register(self)
+
+    async def send(self, backup: Backup) -> None:
+        """Send all parts of a backup, unless the stream ends before."""
+        while not self._is_over:
+            part = await backup.next_part()
+            if self._is_over:
+                return
+            if not part:
+                self._response.finish()
+                return
+            self._response.write(part)
+            if self._has_room is not None:
+                await self._has_room
+
+    def break_off(self) -> None:
+        """Abort the connection, so that the client notices that the backup is incomplete."""
+        if not self._is_over:
+            self.end()
+            self._response.abort()
+
+    def end(self) -> None:
+        """Stop sending."""
+        self._is_over = True
+        self.resumeProducing()
+
+    # --- called by the transport -----------------------------------------------------------------
+
+    def pauseProducing(self) -> None:
+        if self._has_room is None and not self._is_over:
+            self._has_room = Deferred()
+            self._patience = self._clock.callLater(limits.BACKUP_UNREAD_SECONDS, self.break_off)
+
+    def resumeProducing(self) -> None:
+        has_room, self._has_room = self._has_room, None
+        if self._patience is not None and self._patience.active():
+            self._patience.cancel()
+        if has_room is not None and not has_room.called:
+            has_room.callback(None)
+
+    def stopProducing(self) -> None:
+        """The client has disconnected."""
+        sending, self.sending = self.sending, None
+        if sending is not None:
+            sending.cancel()

@@ -1,0 +1,374 @@
+"""/v1/users: the users of the cluster, for admins. /v1/user: the authenticated user, who may change the own password.
+
+Passwords are hashed here, in a thread, so that neither the log nor another node ever has them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final, TypeAlias
+
+import msgspec
+from klein import Klein
+from msgspec import UNSET, UnsetType
+from msgspec.structs import replace
+
+from hraft import limits
+from hraft.auth.logins import Logins
+from hraft.auth.users import hash_of, hash_token, new_token, with_role
+from hraft.errors import LoginNeeded, UserChanged
+from hraft.http.messages import Request, Response
+from hraft.http.problems import NOT_DONE, Problem
+from hraft.kv.commands import RemoveUser, SetUser
+from hraft.kv.encoding import Base64, Text, optional, split
+from hraft.kv.results import Result
+from hraft.kv.store import KeyValueStore
+from hraft.kv.users import Role, Rule, RuleRecord, User, check_user, rule_of
+from hraft.node import NodeService
+from hraft.web.bodies import bad_body, decoded, json_response
+from hraft.web.parameters import NO_PARAMETERS
+from hraft.web.permissions import ADMIN, READER, forbidden
+from hraft.web.plans import Call, Plan, Read, Write
+from hraft.web.routing import Endpoint
+
+PASSWORD_CHARACTERS_COUNT: Final = 8
+
+# --- requests ---------------------------------------------------------------------------------------
+
+
+class NewPassword(msgspec.Struct, forbid_unknown_fields=True):
+    """A password of at least 8 characters, as text or in base64."""
+
+    password: Text = UNSET
+    password_base64: Base64 = UNSET
+
+
+class UserChange(NewPassword):
+    """New properties of a user. The others remain. With null as the `keys`, the role applies to all keys."""
+
+    role: Role | UnsetType = UNSET
+    keys: list[RuleRecord] | UnsetType | None = UNSET
+
+
+class NewUser(NewPassword, kw_only=True):
+    """A user to add. `password_hash` and `token_hashes` are those of a user file, instead of a password."""
+
+    user: str
+    role: Role
+    keys: list[RuleRecord] | None = None
+    password_hash: str | None = None
+    token_hashes: list[str] = []
+
+
+_passwords = msgspec.json.Decoder(NewPassword)
+_changes = msgspec.json.Decoder(UserChange)
+_new_users = msgspec.json.Decoder(NewUser)
+
+
+def _password_of(body: NewPassword) -> bytes | None:
+    """Return the password of a request, or None without one. Raises Problem."""
+    try:
+        password = optional(body.password, body.password_base64)
+    except ValueError as error:
+        raise bad_body(f"the password is given twice: {error}") from error
+    if password is not None and len(password.decode("utf-8", "replace")) < PASSWORD_CHARACTERS_COUNT:
+        raise bad_body(f"the password must have at least {PASSWORD_CHARACTERS_COUNT} characters")
+    return password
+
+
+def _rules_of(keys: list[RuleRecord] | None) -> tuple[Rule, ...] | None:
+    """Return the rules of a request. Raises Problem."""
+    if keys is not None and len(keys) > limits.USER_RULES_COUNT:
+        raise bad_body(f"a user can have at most {limits.USER_RULES_COUNT} keys, not {len(keys)}")
+    try:
+        return None if keys is None else tuple(map(rule_of, keys))
+    except ValueError as error:
+        raise bad_body(f"each of the keys needs a prefix: {error}") from error
+
+
+def _checked(user: User) -> User:
+    """Return a valid user. Raises Problem."""
+    try:
+        check_user(user)
+    except ValueError as error:
+        raise bad_body(str(error)) from error
+    return user
+
+
+def _name_in(segment: bytes) -> str:
+    """Return the name of the user in a path."""
+    return segment.decode("utf-8", "replace")
+
+
+# --- responses --------------------------------------------------------------------------------------
+
+
+class RuleDocument(msgspec.Struct):
+    """The access to all keys with a prefix; write includes read."""
+
+    access: str
+    prefix: Text = UNSET
+    prefix_base64: Base64 = UNSET
+
+
+class UserDocument(msgspec.Struct):
+    """`user` is null if authentication is off, and everyone has full access. `keys` is null if the role applies to all keys."""
+
+    user: str | None
+    role: Role
+    keys: list[RuleDocument] | None
+
+
+class ListedUserDocument(UserDocument):
+    """A user who can log in at this node. `hash` differs between users with other permissions, passwords or tokens.
+
+    `is_in_file`: the user is in the user file of this node, and not one of the cluster. If there is one with the same name, too,
+    only that in the file can log in here.
+    """
+
+    has_password: bool
+    tokens_count: int
+    is_in_file: bool
+    hash: str
+
+
+class UsersDocument(msgspec.Struct):
+    """All users of the cluster, and then those in the user file of this node."""
+
+    users: list[ListedUserDocument]
+
+
+class UserChangedDocument(msgspec.Struct):
+    """A user who was added, changed or removed.
+
+    `is_in_file`: the user file of this node has a user with this name, which counts here. `has_admin`: an admin can log in here.
+    """
+
+    user: str
+    is_in_file: bool
+    has_admin: bool
+
+
+class TokenDocument(msgspec.Struct):
+    """A new token. Only its hash is stored, so it cannot be shown again."""
+
+    token: str
+
+
+def _keys_of(user: User) -> list[RuleDocument] | None:
+    return None if user.rules is None else [RuleDocument(rule.access, *split(rule.prefix)) for rule in user.rules]
+
+
+def _listed(user: User) -> ListedUserDocument:
+    has_password, tokens_count = user.password is not None, len(user.tokens)
+    return ListedUserDocument(
+        user.name, user.role, _keys_of(user), has_password, tokens_count, not user.index, hash_of({user.name: user})
+    )
+
+
+# --- endpoints --------------------------------------------------------------------------------------
+
+#: Returns what a user becomes.
+_Change: TypeAlias = Callable[[User], User]
+_PROBLEMS: Final = ("auth_disabled", "upgrade_needed")
+_CHANGE_PROBLEMS: Final = (*_PROBLEMS, "user_not_found", "user_changed")
+
+
+class UsersApi:
+    """Returns and changes users. If `logins` is None, authentication is off."""
+
+    app = Klein()
+
+    def __init__(self, logins: Logins | None) -> None:
+        self._logins = logins
+
+    # --- the authenticated user ------------------------------------------------------------------
+
+    @app.route("/v1/user", methods=["GET"])
+    @Endpoint(READER, "The authenticated user and its permissions", responses={200: UserDocument})
+    def get(self, request: Request) -> Plan[Response]:
+        """Return the user, so that clients can hide operations that would be refused."""
+        NO_PARAMETERS.of(request)
+        if self._logins is None:
+            return json_response(UserDocument(None, "admin", None))
+        user = self._user(self._logins, request)
+        return json_response(UserDocument(user.name, user.role, _keys_of(user)))
+
+    @app.route("/v1/user/password", methods=["PUT"])
+    @Endpoint(
+        READER,
+        "Change the own password",
+        NO_PARAMETERS,
+        NewPassword,
+        {200: UserChangedDocument},
+        (*_CHANGE_PROBLEMS, "user_in_file"),
+    )
+    def set_own_password(self, request: Request) -> Plan[Response]:
+        """Change the password of the authenticated user, unless it only has tokens: a stolen one must not outlive its end."""
+        NO_PARAMETERS.of(request)
+        logins = self._enabled()
+        user = self._user(logins, request)
+        password = _password_of(decoded(_passwords, request.body, 'JSON like {"password":"..."}'))
+        if password is None:
+            raise bad_body("the password is missing")
+        if not user.index:
+            detail = f"{user.name!r} is in the user file of this node: change it with `hraft users passwd FILE {user.name}`"
+            raise Problem(409, "user_in_file", detail, outcome=NOT_DONE)
+        if user.password is None:
+            raise forbidden(f"permission denied: {user.name!r} has no password; an admin can set one")
+
+        def unchanged(present: User) -> User:
+            # Otherwise a client with a stolen password could undo the new one that an admin sets while this one is hashed.
+            if present.index != user.index:
+                raise UserChanged(f"user {user.name!r} was changed at the same time; try again")
+            return present
+
+        return Call(partial(self._set_password, logins, user.name, password, unchanged))
+
+    def _user(self, logins: Logins, request: Request) -> User:
+        user = logins.user_called(request.user)
+        if user is None:
+            raise LoginNeeded("this user no longer exists")  # Removed after the guard had checked it.
+        return user
+
+    # --- all users -------------------------------------------------------------------------------
+
+    @app.route("/v1/users", methods=["GET"])
+    @Endpoint(ADMIN, "The users who can log in at this node", responses={200: UsersDocument}, problems=_PROBLEMS[:1])
+    def list(self, request: Request) -> Plan[Response]:
+        """Return the users without their secrets."""
+        NO_PARAMETERS.of(request)
+        logins = self._enabled()
+
+        def answer(store: KeyValueStore) -> Response:
+            users = (*store.users.values(), *logins.file_users.values())
+            return json_response(UsersDocument([*map(_listed, users)]))
+
+        return Read((), answer)
+
+    @app.route("/v1/users", methods=["POST"])
+    @Endpoint(
+        ADMIN, "Add a user", NO_PARAMETERS, NewUser, {201: UserChangedDocument}, (*_PROBLEMS, "user_exists", "too_many_users")
+    )
+    def add(self, request: Request) -> Plan[Response]:
+        """Add a user to the cluster. Without a password, it can only log in with tokens."""
+        NO_PARAMETERS.of(request)
+        logins = self._enabled()
+        wanted = decoded(_new_users, request.body, 'JSON like {"user":"ada","role":"read","password":"..."}')
+        password = _password_of(wanted)
+        if password is not None and wanted.password_hash is not None:
+            raise bad_body("pass either a password or its hash")
+        if len(wanted.token_hashes) > limits.USER_TOKENS_COUNT:
+            raise bad_body(f"a user can have at most {limits.USER_TOKENS_COUNT} tokens, not {len(wanted.token_hashes)}")
+        user = _checked(User(wanted.user, wanted.role, wanted.password_hash, tuple(wanted.token_hashes), _rules_of(wanted.keys)))
+
+        def write(user: User, store: KeyValueStore) -> Plan[Response]:
+            if user.name in store.users:
+                raise Problem(409, "user_exists", f"user {user.name!r} already exists", outcome=NOT_DONE)
+            if len(store.users) >= limits.USERS_COUNT:
+                detail = f"the limit of {limits.USERS_COUNT} users is reached"
+                raise Problem(422, "too_many_users", detail, outcome=NOT_DONE)
+            return Write(SetUser(user), self._changed(user.name, 201))
+
+        async def hashed(node: NodeService) -> Plan[Response]:
+            with_hash = user if password is None else replace(user, password=await logins.hash_password(password))
+            return Read((), partial(write, with_hash))
+
+        return Call(hashed)
+
+    @app.route("/v1/users/<user>", methods=["PATCH"])
+    @Endpoint(
+        ADMIN,
+        "Change the role, keys or password of a user",
+        NO_PARAMETERS,
+        UserChange,
+        {200: UserChangedDocument},
+        _CHANGE_PROBLEMS,
+    )
+    def change(self, request: Request, user: bytes) -> Plan[Response]:
+        """Change a user of the cluster. Its watches end, and must log in again."""
+        NO_PARAMETERS.of(request)
+        logins, name = self._enabled(), _name_in(user)
+        wanted = decoded(_changes, request.body, 'JSON like {"role":"write"}, {"keys":null} or {"password":"..."}')
+        password = _password_of(wanted)
+        rules = UNSET if wanted.keys is UNSET else _rules_of(wanted.keys)
+
+        def changed(user: User) -> User:
+            role = user.role if wanted.role is UNSET else wanted.role
+            return _checked(with_role(user, role) if rules is UNSET else replace(user, role=role, rules=rules))
+
+        return (
+            self._change(name, changed)
+            if password is None
+            else Call(partial(self._set_password, logins, name, password, changed))
+        )
+
+    @app.route("/v1/users/<user>", methods=["DELETE"])
+    @Endpoint(ADMIN, "Remove a user", responses={200: UserChangedDocument}, problems=(*_PROBLEMS, "user_not_found"))
+    def remove(self, request: Request, user: bytes) -> Plan[Response]:
+        """Remove a user from the cluster. All nodes end its watches."""
+        NO_PARAMETERS.of(request)
+        self._enabled()
+        name = _name_in(user)
+        return Write(RemoveUser(name), self._changed(name))
+
+    @app.route("/v1/users/<user>/tokens", methods=["POST"])
+    @Endpoint(ADMIN, "Create a token for a user", responses={201: TokenDocument}, problems=(*_CHANGE_PROBLEMS, "too_many_tokens"))
+    def add_token(self, request: Request, user: bytes) -> Plan[Response]:
+        """Create a token, and return it."""
+        NO_PARAMETERS.of(request)
+        self._enabled()
+        token = new_token()
+
+        def changed(user: User) -> User:
+            if len(user.tokens) >= limits.USER_TOKENS_COUNT:
+                detail = f"{user.name!r} already has {len(user.tokens)} tokens, which is the limit; revoke them first"
+                raise Problem(422, "too_many_tokens", detail, outcome=NOT_DONE)
+            return replace(user, tokens=(*user.tokens, hash_token(token)))
+
+        return self._change(_name_in(user), changed, lambda _: json_response(TokenDocument(token), 201))
+
+    @app.route("/v1/users/<user>/tokens", methods=["DELETE"])
+    @Endpoint(ADMIN, "Revoke all tokens of a user", responses={200: UserChangedDocument}, problems=_CHANGE_PROBLEMS)
+    def revoke_tokens(self, request: Request, user: bytes) -> Plan[Response]:
+        """Revoke the tokens of a user."""
+        NO_PARAMETERS.of(request)
+        self._enabled()
+        return self._change(_name_in(user), lambda user: replace(user, tokens=()))
+
+    # --- changes ---------------------------------------------------------------------------------
+
+    def _enabled(self) -> Logins:
+        """Raise Problem if authentication is off: users would seem to protect the cluster, and anyone could become an admin."""
+        if self._logins is None:
+            detail = "authentication is off on this node: start all nodes with --auth file:PATH, whose users can add others"
+            raise Problem(409, "auth_disabled", detail, outcome=NOT_DONE)
+        return self._logins
+
+    async def _set_password(
+        self, logins: Logins, name: str, password: bytes, change: _Change, node: NodeService
+    ) -> Plan[Response]:
+        kept = await logins.hash_password(password)
+        return self._change(name, lambda user: replace(change(user), password=kept))
+
+    def _change(self, name: str, change: _Change, answer: Callable[[Result], Any] | None = None) -> Plan[Response]:
+        """Replace a user of the cluster with the result of `change`."""
+
+        def write(store: KeyValueStore) -> Plan[Response]:
+            user = store.users.get(name)
+            if user is None:
+                raise Problem(404, "user_not_found", f"user {name[:128]!r} does not exist", outcome=NOT_DONE)
+            return Write(SetUser(replace(change(user), index=0), user.index), answer or self._changed(name))
+
+        return Read((), write)
+
+    def _changed(self, name: str, status: int = 200) -> Callable[[Result], Plan[Response]]:
+        """Return the function that answers a change, once it is applied here."""
+
+        def answer(store: KeyValueStore) -> Response:
+            file_users = {} if self._logins is None else self._logins.file_users
+            has_admin = any(user.role == "admin" for user in {**store.users, **file_users}.values())
+            return json_response(UserChangedDocument(name, name in file_users, has_admin), status)
+
+        return lambda result: Read((), answer)

@@ -1,0 +1,1 @@
+"""The routes of the store: keys, transactions, leases, locks and watches."""

@@ -1,0 +1,101 @@
+"""/key: the key-value API of hraftd, so that its clients work unchanged. docs/http-api.md describes the differences."""
+
+from __future__ import annotations
+
+from typing import cast
+
+from klein import Klein
+from twisted.web.http import parse_qs
+
+from hraft.http.messages import DONE, TEXT, Request, Response, go_json, headers_of
+from hraft.http.problems import Problem
+from hraft.http.turns import Steps
+from hraft.kv.commands import Delete
+from hraft.kv.results import Result
+from hraft.kv.store import KeyValueStore
+from hraft.web.bodies import STEP_BYTES, parse_pairs
+from hraft.web.parameters import check_headers
+from hraft.web.permissions import READER, WRITER, Keys
+from hraft.web.plans import IDEMPOTENCY_KEY, LINEARIZABLE, LOCAL, Plan, Read, Write, once
+from hraft.web.routing import Endpoint
+
+#: Headers with an effect on writes.
+_SUPPORTED = (IDEMPOTENCY_KEY,)
+_EXISTS = headers_of(TEXT, (b"X-Hraft-Exists", b"true"))
+_MISSING = headers_of(TEXT, (b"X-Hraft-Exists", b"false"))
+
+
+class KeyApi:
+    """The key-value API of hraftd. A path without a key has routes, too, so that the error can say what is missing."""
+
+    app = Klein()
+
+    def __init__(self, forward: bool) -> None:
+        """`forward`: followers forward writes to the leader."""
+        self._forward = forward
+
+    @app.route("/key", methods=["GET"])
+    @app.route("/key/<path:key>", methods=["GET"])
+    @Endpoint(READER)
+    def get(self, request: Request, key: bytes = b"") -> Plan[Response]:
+        """Return the value on this node, or with ?level=linearizable the latest committed value."""
+        name = _text(key)
+
+        def answer(store: KeyValueStore) -> Response | Steps[Response]:
+            record = store.get(key)
+            if record is None:
+                return Response(200, _MISSING, go_json({name: ""}))
+            if len(record.value) > STEP_BYTES:
+                return _large(name, record.value)
+            return Response(200, _EXISTS, go_json({name: record.value.decode("utf-8", "replace")}))
+
+        return Read((Keys(key),), answer, LOCAL if not request.query or _level(request) == b"stale" else LINEARIZABLE)
+
+    @app.route("/key", methods=["POST"])
+    @app.route("/key/<path:key>", methods=["POST"])
+    @Endpoint(WRITER)
+    def post(self, request: Request, key: bytes = b"") -> Plan[Response]:
+        """Set all keys of the body in one log entry. As in hraftd, the path after /key is ignored."""
+        if request.headers:
+            check_headers(request, _SUPPORTED)
+        command = parse_pairs(request.body)
+        return DONE if command is None else Write(once(request, command), _done, is_forwarded=self._forward)
+
+    @app.route("/key", methods=["DELETE"])
+    @app.route("/key/<path:key>", methods=["DELETE"])
+    @Endpoint(WRITER)
+    def delete(self, request: Request, key: bytes = b"") -> Plan[Response]:
+        """Delete a key. A missing key is not an error."""
+        if request.headers:
+            check_headers(request, _SUPPORTED)
+        return Write(once(request, Delete(_text(key).encode())), _done, is_forwarded=self._forward)
+
+
+def _large(key: str, value: bytes) -> Steps[Response]:
+    yield
+    return Response(200, _EXISTS, go_json({key: value.decode("utf-8", "replace")}))
+
+
+def _done(result: Result) -> Response:
+    """Return the empty response of hraftd to a write."""
+    return DONE
+
+
+def _text(name: bytes) -> str:
+    """Return the key of a path: everything after /key/, including slashes. Raise Problem if it is invalid."""
+    try:
+        key = name.decode()
+    except UnicodeDecodeError as error:
+        raise Problem(400, "bad_key", "the key is not valid UTF-8; use /v1/kv for binary keys") from error
+    if not key:
+        raise Problem(400, "bad_key", "the key is missing from the path; use /key/NAME")
+    return key
+
+
+def _level(request: Request) -> bytes:
+    """Return the consistency level of a read. Raise Problem if it is invalid."""
+    levels = parse_qs(request.query, True).get(b"level", [b"stale"])
+    if levels not in ([b"stale"], [b"linearizable"]):
+        shown = ", ".join(level.decode("utf-8", "replace")[:40] for level in levels)
+        raise Problem(400, "bad_level", f"level must be stale or linearizable, not {shown!r}")
+    return cast(bytes, levels[0])

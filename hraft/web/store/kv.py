@@ -1,0 +1,328 @@
+"""/v1/kv/{key} and /v1/kv: read, write and delete single keys, and list and delete ranges of keys."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+import msgspec
+from klein import Klein
+from msgspec import UNSET, UnsetType
+
+from hraft import limits
+from hraft.http.messages import JSON, REVALIDATE, REVISION, Request, Response, headers_of
+from hraft.http.problems import NOT_DONE, Problem
+from hraft.http.turns import Steps
+from hraft.kv.commands import Compare, DeleteRange, GetRange, Put, Set, Transaction
+from hraft.kv.encoding import Base64, Text, split
+from hraft.kv.records import Record
+from hraft.kv.results import DeleteDone, GetDone, PutDone, Result, Transacted, Written
+from hraft.kv.store import KeyValueStore
+from hraft.web.bodies import (
+    STEP_BYTES,
+    DeletedDocument,
+    KeyDocument,
+    RecordDocument,
+    encode,
+    json_response,
+    pair_document,
+    record_document,
+    record_documents,
+)
+from hraft.web.parameters import (
+    ALL,
+    IF_MATCH,
+    IF_NONE_MATCH,
+    RANGE,
+    Bytes,
+    Flag,
+    Number,
+    QueryParameters,
+    bad,
+    bad_key,
+    comparisons,
+    etag,
+    is_unchanged,
+    range_of,
+    range_to_delete,
+)
+from hraft.web.permissions import READER, WRITER, Keys
+from hraft.web.plans import FRESHNESS, IDEMPOTENCY_KEY, REDIRECT, Plan, Read, Write, freshness, location, once
+from hraft.web.routing import Endpoint
+from hraft.web.store.watch_hub import unknown_revision
+
+RAW: Final = Flag("raw", "return only the bytes of the value")
+PREV: Final = Flag("prev", "also return the previous value")
+REVISION_READ: Final = Number("revision", "return the key as it was at this revision", lowest=1)
+LEASE: Final = Number("lease", "the lease whose expiry deletes the key", lowest=1)
+
+TTL: Final = Number(
+    "ttl", "delete the key after this many seconds, unless it is set again", lowest=1, highest=limits.LEASE_TTL_SECONDS
+)
+
+_GET: Final = QueryParameters((*FRESHNESS, RAW, REVISION_READ), (IF_NONE_MATCH,))
+_PUT: Final = QueryParameters((LEASE, TTL, PREV, REDIRECT), (IF_MATCH, IF_NONE_MATCH, IDEMPOTENCY_KEY))
+_DELETE: Final = QueryParameters((PREV, REDIRECT), (IF_MATCH, IDEMPOTENCY_KEY))
+
+#: Values are arbitrary bytes, and browsers must not guess their type.
+_RAW_HEADERS = headers_of(b"application/octet-stream", caching=REVALIDATE)
+_JSON_HEADERS = headers_of(JSON, caching=REVALIDATE)
+
+
+class PutDocument(KeyDocument, kw_only=True):
+    """The key after the write. `prev` is the previous record if requested."""
+
+    revision: int
+    create_revision: int
+    version: int
+    lease: int | None
+    prev: RecordDocument | UnsetType | None = UNSET
+
+
+class KeyValueApi:
+    """Reads and writes single keys."""
+
+    app = Klein()
+
+    @app.route("/v1/kv/<path:key>", methods=["GET"])
+    @Endpoint(
+        READER,
+        "Read a key",
+        parameters=_GET,
+        responses={200: RecordDocument, 304: None},
+        problems=("key_not_found", "compacted", "too_stale", "catching_up"),
+    )
+    def get(self, request: Request, key: bytes) -> Plan[Response]:
+        """Return the value and revisions of a key, or only the value with `raw`."""
+        key, query = _checked(key), _GET.of(request)
+        is_raw, revision = RAW.of(query), REVISION_READ.of(query)
+
+        def answer(store: KeyValueStore) -> Response | Steps[Response]:
+            record = store.get(key) if revision is None else _earlier(store, key, revision)
+            if record is None:
+                raise _not_found(key)
+            if request.headers and is_unchanged(request, record.mod_revision):
+                return Response(304, (REVALIDATE,), varying=(etag(record.mod_revision),))
+            if is_raw:
+                return Response(200, _RAW_HEADERS, record.value, (etag(record.mod_revision),))
+            if len(record.value) > STEP_BYTES:
+                return _large_record(key, record, store.revision)
+            return Response(200, _JSON_HEADERS, encode(record_document(key, record)), (etag(record.mod_revision),))
+
+        return Read((Keys(key),), answer, freshness(query))
+
+    @app.route("/v1/kv/<path:key>", methods=["PUT"])
+    @Endpoint(
+        WRITER,
+        "Set a key to the request body",
+        parameters=_PUT,
+        body=bytes,
+        responses={200: PutDocument},
+        problems=("condition_failed", "lease_not_found", "too_many_keys", "too_many_leases", "result_too_large"),
+    )
+    def put(self, request: Request, key: bytes) -> Plan[Response]:
+        """Set a key if the conditions of the request hold."""
+        key, query = _checked(key), _PUT.of(request)
+        put = Put(key, request.body, LEASE.of(query) or 0, PREV.of(query))
+        if (ttl_seconds := TTL.of(query)) is not None:
+            if put.lease:
+                raise bad("pass either a lease or a ttl, which creates a lease for this key")
+            put = msgspec.structs.replace(put, ttl_seconds=ttl_seconds, owner=request.user)
+        compare = comparisons(request, key)
+        # The usual request. A transaction would take four times as long to apply.
+        is_plain = not compare and put == Put(key, request.body)
+        command = Set(key, request.body) if is_plain else _conditional(compare, key, put)
+
+        def done(result: Result) -> Response:
+            if isinstance(result, Written):
+                revision, create_revision, version, previous = result.revision, result.create_revision, result.version, None
+                lease = 0
+            else:
+                revision, operation = _first(result, key)
+                assert isinstance(operation, PutDone)
+                create_revision, version = operation.record.create_revision, operation.record.version
+                previous, lease = operation.previous, operation.record.lease
+            text, base64 = split(key)
+            document = PutDocument(
+                key=text,
+                key_base64=base64,
+                revision=revision,
+                create_revision=create_revision,
+                version=version,
+                lease=lease or None,
+                prev=pair_document(previous) if put.wants_previous else UNSET,
+            )
+            return json_response(document, 200, (REVISION, b"%d" % revision), etag(revision))
+
+        return Write(once(request, command), done, location(request, query))
+
+    @app.route("/v1/kv/<path:key>", methods=["DELETE"])
+    @Endpoint(
+        WRITER,
+        "Delete a key",
+        parameters=_DELETE,
+        responses={200: DeletedDocument},
+        problems=("condition_failed", "key_not_found", "result_too_large"),
+    )
+    def delete(self, request: Request, key: bytes) -> Plan[Response]:
+        """Delete a key if the conditions of the request hold."""
+        key, query = _checked(key), _DELETE.of(request)
+        wants_previous = PREV.of(query)
+        delete = DeleteRange(key, None, wants_previous)
+
+        def done(result: Result) -> Response:
+            revision, operation = _first(result, key)
+            assert isinstance(operation, DeleteDone)
+            if not operation.deleted_count:
+                raise _not_found(key, revision)
+            document = DeletedDocument(operation.deleted_count, revision)
+            if wants_previous:
+                document.prev = pair_document(operation.previous[0])
+            return json_response(document, 200, (REVISION, b"%d" % revision))
+
+        command = _conditional(comparisons(request, key), key, delete)
+        return Write(once(request, command), done, location(request, query))
+
+
+def _large_record(key: bytes, record: Record, revision: int) -> Steps[Response]:
+    """Render the response to a read at this revision of the store."""
+    yield
+    headers = etag(record.mod_revision), (REVISION, b"%d" % revision)
+    return Response(200, _JSON_HEADERS, encode(record_document(key, record)), headers)
+
+
+def _earlier(store: KeyValueStore, key: bytes, revision: int) -> Record | None:
+    if revision > store.revision:
+        raise unknown_revision(revision, store.revision)
+    if revision < store.oldest_revision:
+        detail = f"the history starts at revision {store.oldest_revision}, so revision {revision} is no longer available"
+        raise Problem(410, "compacted", detail, oldest_revision=store.oldest_revision)
+    return next((record for _, record in store.range_at(revision, key, None)), None)
+
+
+def _conditional(compare: tuple[Compare, ...], key: bytes, operation: Put | DeleteRange) -> Transaction:
+    """Return a transaction that carries out the operation if all comparisons are true, and else reads the key."""
+    return Transaction(compare, (operation,), (GetRange(key),) if compare else ())
+
+
+def _first(result: Result, key: bytes) -> tuple[int, Any]:
+    """Return the revision and the result of the operation. Raise Problem (412) if its condition did not hold."""
+    assert isinstance(result, Transacted)
+    operation = result.results[0]
+    if result.succeeded:
+        return result.revision, operation
+    assert isinstance(operation, GetDone)
+    current = pair_document(operation.pairs[0]) if operation.pairs else None
+    raise Problem(
+        412,
+        "condition_failed",
+        "the key does not exist" if current is None else f"the key exists with mod_revision {current.mod_revision}",
+        {REVISION: str(result.revision)},
+        outcome=NOT_DONE,
+        current=msgspec.to_builtins(current),
+    )
+
+
+def _checked(key: bytes) -> bytes:
+    """Return the key of a path. Raise Problem if it is empty or too long."""
+    if not key:
+        raise bad_key("the key is missing from the path; use /v1/kv/NAME, or /v1/kv for all keys")
+    if len(key) > limits.KEY_BYTES:
+        raise bad_key(f"a key can have at most {limits.KEY_BYTES} bytes, not {len(key)}")
+    return key
+
+
+def _not_found(key: bytes, revision: int | None = None) -> Problem:
+    headers = None if revision is None else {REVISION: str(revision)}
+    return Problem(404, "key_not_found", f"key {key[:40].decode('utf-8', 'replace')!r} does not exist", headers, outcome=NOT_DONE)
+
+
+# --- ranges of keys ---------------------------------------------------------------------------------
+AFTER: Final = Bytes("after", "only keys after this one: `next` of the previous page")
+LIMIT: Final = Number("limit", "maximum number of keys", lowest=1, highest=limits.PAGE_KEYS_COUNT)
+KEYS_ONLY: Final = Flag("keys_only", "omit the values")
+COUNT_ONLY: Final = Flag("count_only", "return only the number of keys")
+
+_LIST: Final = QueryParameters((*RANGE, AFTER, LIMIT, KEYS_ONLY, COUNT_ONLY, *FRESHNESS))
+_DELETE_RANGE: Final = QueryParameters((*RANGE, ALL, REDIRECT), (IDEMPOTENCY_KEY,))
+
+#: Estimated size of a record in a page, without its key and value.
+_RECORD_BYTES: Final = 100
+
+
+class PageDocument(msgspec.Struct, kw_only=True):
+    """Keys in byte order. `next` is the position of the next page; null on the last page.
+
+    `count` is the number of keys in the whole range.
+    """
+
+    kvs: list[RecordDocument]
+    next: Text | None = None
+    next_base64: Base64 = msgspec.UNSET
+    count: int
+    revision: int
+
+
+class ListingApi:
+    """Reads and deletes ranges of keys."""
+
+    app = Klein()
+
+    @app.route("/v1/kv", methods=["GET"])
+    @Endpoint(READER, "List keys in order, in pages", _LIST, None, {200: PageDocument}, ("too_stale", "catching_up"))
+    def get(self, request: Request) -> Plan[Response]:
+        """Return a page of keys, or only their number."""
+        query = _LIST.of(request)
+        start, end = range_of(query, may_be_all=True)
+        after, keys_only, count_only = AFTER.of(query), KEYS_ONLY.of(query), COUNT_ONLY.of(query)
+        limit = LIMIT.of(query) or limits.PAGE_KEYS_DEFAULT_COUNT
+        first = start if after is None else max(start, after + b"\0")
+
+        def answer(store: KeyValueStore) -> Steps[Response]:
+            document = PageDocument(kvs=[], count=store.count(start, end), revision=store.revision)
+            if not count_only:
+                page = _Page(store.range_as_of_now(first, end, limit + 1), limit, keys_only)
+                document.kvs = yield from record_documents(page, not keys_only)
+                if page.next is not None:
+                    document.next, document.next_base64 = split(page.next)
+            return json_response(document, 200, (REVISION, b"%d" % document.revision))
+
+        return Read((Keys(start, end),), answer, freshness(query))
+
+    @app.route("/v1/kv", methods=["DELETE"])
+    @Endpoint(WRITER, "Delete a range of keys", _DELETE_RANGE, None, {200: DeletedDocument}, ("too_many_keys",))
+    def delete(self, request: Request) -> Plan[Response]:
+        """Delete all keys of a range in one step."""
+        query = _DELETE_RANGE.of(request)
+        start, end = range_to_delete(query)
+
+        def done(result: Result) -> Response:
+            assert isinstance(result, Transacted)
+            [deleted] = result.results
+            assert isinstance(deleted, DeleteDone)
+            document = DeletedDocument(deleted.deleted_count, result.revision)
+            return json_response(document, 200, (REVISION, b"%d" % result.revision))
+
+        command = Transaction(then=(DeleteRange(start, end),))
+        return Write(once(request, command), done, location(request, query))
+
+
+class _Page:
+    """Iterates over the records of one page: at least one record, so that the client makes progress."""
+
+    def __init__(self, found: Iterator[tuple[bytes, Record]], limit: int, keys_only: bool) -> None:
+        self._found = found
+        self._limit = limit
+        self._keys_only = keys_only
+        #: The last key of this page if there are more pages, else None.
+        self.next: bytes | None = None
+
+    def __iter__(self) -> Iterator[tuple[bytes, Record]]:
+        last_key, size_bytes = b"", 0
+        for count, (key, record) in enumerate(self._found):
+            size_bytes += _RECORD_BYTES + len(key) + (0 if self._keys_only else len(record.value))
+            if count == self._limit or (size_bytes > limits.PAGE_BYTES and count):
+                self.next = last_key
+                return
+            yield key, record
+            last_key = key

@@ -1,0 +1,219 @@
+"""/v1/leases and /v1/sessions: leases, which delete their keys when they expire, and client sessions for safe retries.
+
+The leader keeps the time of leases (`hraft.server.lease_expiry`).
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Final, Protocol
+
+import msgspec
+from klein import Klein
+from twisted.internet.defer import Deferred
+
+from hraft import limits
+from hraft.errors import LeaseNotFound
+from hraft.http.messages import REVISION, Request, Response
+from hraft.http.turns import Steps
+from hraft.kv.commands import CloseSession, GrantLease, OpenSession, RevokeLease
+from hraft.kv.results import LeaseEnded, LeaseGranted, Result, SessionOpened
+from hraft.kv.store import KeyValueStore
+from hraft.web.bodies import DeletedDocument, decoded, encoded_items, json_response
+from hraft.web.parameters import NO_PARAMETERS, Number, QueryParameters, number_in
+from hraft.web.permissions import ALL_KEYS, READER, WRITER, OfLease
+from hraft.web.plans import FRESHNESS, IDEMPOTENCY_KEY, REDIRECT, Call, Plan, Read, Write, freshness, location, once
+from hraft.web.routing import Endpoint
+
+AFTER: Final = Number("after", "only leases with a higher id: `next` of the previous page")
+LIMIT: Final = Number("limit", "maximum number of leases", lowest=1, highest=limits.PAGE_KEYS_COUNT)
+
+_WRITE: Final = QueryParameters((REDIRECT,), (IDEMPOTENCY_KEY,))
+_LIST: Final = QueryParameters((AFTER, LIMIT, *FRESHNESS))
+
+
+class LeaseTimes(Protocol):
+    """The time to live of a lease and its remaining time, by the leader's clock."""
+
+    @property
+    def ttl_seconds(self) -> int: ...
+    @property
+    def remaining_seconds(self) -> float: ...
+
+
+class LeaseClock(Protocol):
+    """Renews leases and returns their remaining time. Deferreds fire with LeaseTimes, or fail with errors of `hraft.errors`."""
+
+    def keep_alive(self, lease: int) -> Deferred[Any]: ...
+
+    def times(self, lease: int) -> Deferred[Any]: ...
+
+
+class LeaseBody(msgspec.Struct, forbid_unknown_fields=True):
+    """The body of a grant."""
+
+    ttl: Annotated[int, msgspec.Meta(ge=1, le=limits.LEASE_TTL_SECONDS)]
+
+
+class GrantedDocument(msgspec.Struct):
+    """A new lease, and its lifetime in seconds."""
+
+    id: int
+    ttl: int
+
+
+class TimesDocument(GrantedDocument):
+    """The remaining lifetime of a lease in seconds."""
+
+    remaining: float
+
+
+class LeaseDocument(TimesDocument):
+    """The first keys of a lease, in order, as strings or `{"base64":"..."}`; and the total number."""
+
+    keys: list[str | dict[str, bytes]]
+    keys_count: int
+
+
+class ListedDocument(GrantedDocument):
+    """A lease in a list."""
+
+    keys_count: int
+
+
+class LeasesDocument(msgspec.Struct):
+    """Active leases in the order of their ids. `next` is the position of the next page; null on the last page."""
+
+    leases: list[ListedDocument]
+    next: int | None = None
+
+
+_wanted: msgspec.json.Decoder[LeaseBody] = msgspec.json.Decoder(LeaseBody)
+
+
+class LeaseApi:
+    """Grants, renews, returns and revokes leases."""
+
+    app = Klein()
+
+    def __init__(self, clock: LeaseClock) -> None:
+        self._clock = clock
+
+    @app.route("/v1/leases", methods=["POST"])
+    @Endpoint(WRITER, "Grant a lease", _WRITE, LeaseBody, {201: GrantedDocument}, ("too_many_leases",))
+    def grant(self, request: Request) -> Plan[Response]:
+        """Create a lease that belongs to the user."""
+        query = _WRITE.of(request)
+        wanted = decoded(_wanted, request.body, f'JSON like {{"ttl":30}}, with 1 to {limits.LEASE_TTL_SECONDS} seconds')
+
+        def done(result: Result) -> Response:
+            assert isinstance(result, LeaseGranted)
+            where = (b"Location", b"/v1/leases/%d" % result.lease)
+            return json_response(GrantedDocument(result.lease, result.ttl_seconds), 201, where)
+
+        return Write(once(request, GrantLease(wanted.ttl, request.user)), done, location(request, query))
+
+    @app.route("/v1/leases/<id>", methods=["DELETE"])
+    @Endpoint(WRITER, "Revoke a lease and delete its keys", _WRITE, None, {200: DeletedDocument}, ("lease_not_found",))
+    def revoke(self, request: Request, id: bytes) -> Plan[Response]:  # noqa: A002 (its name in OpenAPI)
+        """Revoke a lease. The response is sent when all of its keys are deleted."""
+        query = _WRITE.of(request)
+
+        def done(result: Result) -> Response:
+            assert isinstance(result, LeaseEnded)
+            document = DeletedDocument(result.deleted_count, result.revision)
+            return json_response(document, 200, (REVISION, b"%d" % result.revision))
+
+        return Write(once(request, RevokeLease(number_in(id, "lease"))), done, location(request, query))
+
+    @app.route("/v1/leases/<id>/keepalive", methods=["POST"])
+    @Endpoint(WRITER, "Renew a lease", responses={200: TimesDocument}, problems=("lease_not_found",))
+    def keep_alive(self, request: Request, id: bytes) -> Plan[Response]:  # noqa: A002 (its name in OpenAPI)
+        NO_PARAMETERS.of(request)
+        lease = number_in(id, "lease")
+
+        def answer(times: LeaseTimes) -> Response:
+            return json_response(TimesDocument(lease, times.ttl_seconds, times.remaining_seconds))
+
+        return Call(lambda _: self._clock.keep_alive(lease).addCallback(answer), (OfLease(lease),))
+
+    @app.route("/v1/leases/<id>", methods=["GET"])
+    @Endpoint(READER, "A lease, its remaining time and its keys", responses={200: LeaseDocument}, problems=("lease_not_found",))
+    def get(self, request: Request, id: bytes) -> Plan[Response]:  # noqa: A002 (its name in OpenAPI)
+        """Return a lease with its first keys."""
+        NO_PARAMETERS.of(request)
+        lease = number_in(id, "lease")
+        touches = (OfLease(lease, shows_keys=True),)
+
+        def read(times: LeaseTimes) -> Plan[Response]:
+            return Read(touches, lambda store: answer(store, times))
+
+        def answer(store: KeyValueStore, times: LeaseTimes) -> Steps[Response]:
+            found, revision = store.lease(lease), store.revision
+            if found is None:
+                raise LeaseNotFound(f"lease {lease} does not exist or has expired")
+            document = LeaseDocument(lease, times.ttl_seconds, times.remaining_seconds, [], len(found.keys))
+            document.keys = yield from encoded_items(map(_key_document, sorted(found.keys)[: limits.PAGE_KEYS_COUNT]))
+            return json_response(document, 200, (REVISION, b"%d" % revision))
+
+        return Call(lambda _: self._clock.times(lease).addCallback(read), touches)
+
+    @app.route("/v1/leases", methods=["GET"])
+    @Endpoint(READER, "List leases in pages", _LIST, None, {200: LeasesDocument}, ("too_stale", "catching_up"))
+    def list(self, request: Request) -> Plan[Response]:
+        """Return a page of leases."""
+        query = _LIST.of(request)
+        after, limit = AFTER.of(query) or 0, LIMIT.of(query) or limits.PAGE_KEYS_DEFAULT_COUNT
+
+        def answer(store: KeyValueStore) -> Steps[Response]:
+            revision, ids = store.revision, store.leases_after(after)
+            page = ((lease, found) for lease in ids[:limit] if (found := store.lease(lease)) is not None)
+            listed = yield from encoded_items(ListedDocument(lease, found.ttl_seconds, len(found.keys)) for lease, found in page)
+            document = LeasesDocument(listed, ids[limit - 1] if len(ids) > limit else None)
+            return json_response(document, 200, (REVISION, b"%d" % revision))
+
+        return Read(ALL_KEYS, answer, freshness(query))
+
+
+def _key_document(key: bytes) -> str | dict[str, bytes]:
+    try:
+        return key.decode()
+    except UnicodeDecodeError:
+        return {"base64": key}
+
+
+# --- client sessions --------------------------------------------------------------------------------
+#
+# A retried write is carried out once if its Idempotency-Key has the client id of a session and the same serial.
+
+
+class SessionDocument(msgspec.Struct):
+    """A client id, the first part of an Idempotency-Key."""
+
+    client: str
+
+
+class SessionApi:
+    """Opens and closes client sessions."""
+
+    app = Klein()
+
+    @app.route("/v1/sessions", methods=["POST"])
+    @Endpoint(WRITER, "Open a client session", _WRITE, None, {201: SessionDocument})
+    def open(self, request: Request) -> Plan[Response]:
+        query = _WRITE.of(request)
+
+        def done(result: Result) -> Response:
+            assert isinstance(result, SessionOpened)
+            return json_response(SessionDocument(str(result.client)), 201)
+
+        return Write(once(request, OpenSession(request.user)), done, location(request, query))
+
+    @app.route("/v1/sessions/<client>", methods=["DELETE"])
+    @Endpoint(WRITER, "Close a client session", _WRITE, None, {200: SessionDocument}, ("session_expired",))
+    def close(self, request: Request, client: bytes) -> Plan[Response]:
+        query, number = _WRITE.of(request), number_in(client, "client")
+
+        def done(result: Result) -> Response:
+            return json_response(SessionDocument(str(number)))
+
+        return Write(once(request, CloseSession(number)), done, location(request, query))

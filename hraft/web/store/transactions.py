@@ -1,0 +1,327 @@
+"""/v1/txn: transactions of comparisons and operations."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final, TypeAlias
+
+import msgspec
+from klein import Klein
+from msgspec import UNSET, UnsetType
+
+from hraft import limits
+from hraft.http.messages import REVISION, Request, Response
+from hraft.http.problems import NOT_DONE, Problem
+from hraft.http.turns import Steps
+from hraft.kv.commands import (
+    Compare,
+    DeleteRange,
+    GetRange,
+    Operation,
+    Put,
+    Relation,
+    Target,
+    Transaction,
+    TransactionTooLarge,
+)
+from hraft.kv.encoding import Base64, Text, joined, optional, split
+from hraft.kv.results import DeleteDone, OperationDone, PutDone, Result, Transacted, TransactionDone
+from hraft.web.bodies import (
+    RecordDocument,
+    bad_body,
+    decoded,
+    fill,
+    json_response,
+    members_count,
+    pair_document,
+    record_documents,
+)
+from hraft.web.parameters import QueryParameters, bad_key, check_not_all, ends
+from hraft.web.permissions import WRITER
+from hraft.web.plans import IDEMPOTENCY_KEY, REDIRECT, Plan, Write, location, once
+from hraft.web.routing import Endpoint
+
+_PARAMETERS: Final = QueryParameters((REDIRECT,), (IDEMPOTENCY_KEY,))
+_EXAMPLE: Final = (
+    'JSON like {"compare":[{"key":"a","target":"version","version":0}],"then":[{"put":{"key":"a","value":"1"}}],"else":[]}'
+)
+#: Members of all JSON objects in a body. The largest transaction has fewer.
+_MEMBERS_COUNT: Final = 4_000
+
+_Number: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
+_Positive: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=2**63 - 1)]
+
+
+# --- request body -----------------------------------------------------------------------------------
+
+
+class CompareBody(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
+    """A comparison for a key, for all keys with a prefix, or for the range from `start` to before `end`.
+
+    `key` with an `end` is the same as `start`.
+    """
+
+    key: Text = UNSET
+    key_base64: Base64 = UNSET
+    start: Text = UNSET
+    start_base64: Base64 = UNSET
+    end: Text = UNSET
+    end_base64: Base64 = UNSET
+    prefix: Text = UNSET
+    prefix_base64: Base64 = UNSET
+    target: Target
+    op: Relation = "="
+    value: Text = UNSET
+    value_base64: Base64 = UNSET
+    version: _Number | UnsetType = UNSET
+    create_revision: _Number | UnsetType = UNSET
+    mod_revision: _Number | UnsetType = UNSET
+    lease: _Number | UnsetType = UNSET
+
+    def compare(self) -> Compare:
+        """Return the comparison for the store. Raise ValueError or Problem if it is invalid."""
+        operands = [name for name in ("value", "version", "create_revision", "mod_revision", "lease") if self._has(name)]
+        if operands != [self.target]:
+            said = ", ".join(operands) or "nothing"
+            raise ValueError(f"a comparison with target {self.target} requires the field {self.target}, not {said}")
+        operand = joined(self.value, self.value_base64) if self.target == "value" else getattr(self, self.target)
+        key, prefix = optional(self.key, self.key_base64), optional(self.prefix, self.prefix_base64)
+        start, end = optional(self.start, self.start_base64), optional(self.end, self.end_base64)
+        if [key, prefix, start].count(None) != 2 or (prefix is not None and end is not None):
+            raise ValueError("a comparison needs a key, a prefix, or a start and an end")
+        if key is not None:
+            _checked(key, 0 if end is not None else 1)
+            return Compare(key, self.target, self.op, operand, None if end is None else _checked(end))
+        first, after = ends(prefix, start, end)
+        return Compare(_checked(first), self.target, self.op, operand, _checked(after))
+
+    def _has(self, name: str) -> bool:
+        return getattr(self, name) is not UNSET or (name == "value" and self.value_base64 is not UNSET)
+
+
+class PutBody(msgspec.Struct, forbid_unknown_fields=True):
+    """Set a key. With `ignore_value` or `ignore_lease`, the key must exist and keeps its value or its lease."""
+
+    key: Text = UNSET
+    key_base64: Base64 = UNSET
+    value: Text = UNSET
+    value_base64: Base64 = UNSET
+    lease: _Positive | None = None
+    prev: bool = False
+    ignore_value: bool = False
+    ignore_lease: bool = False
+
+    def operation(self) -> Put:
+        key = _checked(joined(self.key, self.key_base64), 1)
+        value = optional(self.value, self.value_base64)
+        if (value is None) != self.ignore_value or (self.lease and self.ignore_lease):
+            raise ValueError("a put needs a value or ignore_value, and must not have both a lease and ignore_lease")
+        return Put(key, value or b"", self.lease or 0, self.prev, self.ignore_value, self.ignore_lease)
+
+
+class _RangeBody(msgspec.Struct, forbid_unknown_fields=True):
+    key: Text = UNSET
+    key_base64: Base64 = UNSET
+    prefix: Text = UNSET
+    prefix_base64: Base64 = UNSET
+    start: Text = UNSET
+    start_base64: Base64 = UNSET
+    end: Text = UNSET
+    end_base64: Base64 = UNSET
+
+    def range(self) -> tuple[bytes, bytes | None]:
+        """Return the start and end of the range, as in `hraft.kv.commands`."""
+        key, prefix = optional(self.key, self.key_base64), optional(self.prefix, self.prefix_base64)
+        start, end = optional(self.start, self.start_base64), optional(self.end, self.end_base64)
+        for bound in (prefix, start, end):
+            _checked(bound or b"")
+        if key is None:
+            if prefix is None and start is None:
+                raise ValueError("no keys selected: pass key, prefix (an empty one means all keys), or start")
+            return ends(prefix, start, end)
+        if (prefix, start, end) != (None, None, None):
+            raise ValueError("pass either key, or prefix, or start and end")
+        return _checked(key, 1), None
+
+
+class DeleteBody(_RangeBody, forbid_unknown_fields=True):
+    """Delete keys; every key in the store only if `all` is true."""
+
+    prev: bool = False
+    all: bool = False
+
+    def operation(self) -> DeleteRange:
+        start, end = self.range()
+        if not self.all:
+            check_not_all(start, end)
+        return DeleteRange(start, end, self.prev)
+
+
+class GetBody(_RangeBody, forbid_unknown_fields=True):
+    """Read keys at this point of the transaction."""
+
+    limit: _Positive | None = None
+    keys_only: bool = False
+
+    def operation(self) -> GetRange:
+        return GetRange(*self.range(), self.limit, self.keys_only)
+
+
+class OperationBody(msgspec.Struct, forbid_unknown_fields=True):
+    """Exactly one operation."""
+
+    put: PutBody | UnsetType = UNSET
+    delete: DeleteBody | UnsetType = UNSET
+    get: GetBody | UnsetType = UNSET
+    txn: TransactionBody | UnsetType = UNSET
+
+    def operation(self) -> Operation:
+        bodies = [body for body in (self.put, self.delete, self.get, self.txn) if body is not UNSET]
+        if len(bodies) != 1:
+            raise ValueError("an operation must be exactly one of put, delete, get and txn")
+        return bodies[0].operation()
+
+
+class TransactionBody(msgspec.Struct, forbid_unknown_fields=True):
+    """If all comparisons are true, run the operations in `then`, otherwise those in `else`."""
+
+    compare: list[CompareBody] = []
+    then: list[OperationBody] = []
+    otherwise: list[OperationBody] = msgspec.field(name="else", default_factory=list)
+
+    def operation(self) -> Transaction:
+        """Return the transaction for the store. Raise ValueError or Problem if it is invalid."""
+        then, otherwise = (tuple(each.operation() for each in listed) for listed in (self.then, self.otherwise))
+        return Transaction(tuple(each.compare() for each in self.compare), then, otherwise)
+
+
+# --- response body ----------------------------------------------------------------------------------
+
+
+class PutResult(RecordDocument):
+    """The record of the key after the write, without its value."""
+
+    prev: RecordDocument | UnsetType | None = UNSET
+
+
+class DeleteResult(msgspec.Struct):
+    """The number of deleted keys, and their previous records if requested."""
+
+    deleted: int
+    prevs: list[RecordDocument] | UnsetType = UNSET
+
+
+class GetResult(msgspec.Struct):
+    """The first keys of the range, and their total number."""
+
+    kvs: list[RecordDocument]
+    count: int
+
+
+class OperationResult(msgspec.Struct):
+    """The result of one operation."""
+
+    put: PutResult | UnsetType = UNSET
+    delete: DeleteResult | UnsetType = UNSET
+    get: GetResult | UnsetType = UNSET
+    txn: NestedResult | UnsetType = UNSET
+
+
+class NestedResult(msgspec.Struct):
+    """The result of a nested transaction."""
+
+    succeeded: bool
+    results: list[OperationResult]
+
+
+class TransactionDocument(msgspec.Struct):
+    """Whether all comparisons were true, the revision of the store, and the result of each operation."""
+
+    succeeded: bool
+    revision: int
+    results: list[OperationResult]
+
+
+_decoder: msgspec.json.Decoder[TransactionBody] = msgspec.json.Decoder(TransactionBody)
+
+
+class TransactionApi:
+    """Runs transactions."""
+
+    app = Klein()
+
+    @app.route("/v1/txn", methods=["POST"])
+    @Endpoint(
+        # Even a transaction that only reads is an entry of the log, so it needs the write role.
+        WRITER,
+        "Run comparisons and operations as one atomic transaction",
+        parameters=_PARAMETERS,
+        body=TransactionBody,
+        responses={200: TransactionDocument},
+        problems=("lease_not_found", "too_many_keys", "result_too_large", "too_many_operations", "key_written_twice"),
+    )
+    def post(self, request: Request) -> Plan[Response]:
+        """Run a transaction, and return the result of each operation."""
+        query = _PARAMETERS.of(request)
+        transaction = transaction_of(request.body)
+
+        def answer(result: Result) -> Steps[Response]:
+            assert isinstance(result, Transacted)
+            results = yield from _results(transaction, result)
+            document = TransactionDocument(result.succeeded, result.revision, results)
+            return json_response(document, 200, (REVISION, b"%d" % result.revision))
+
+        return Write(once(request, transaction), answer, location(request, query))
+
+
+def transaction_of(body: bytes) -> Transaction:
+    """Decode and check a transaction. Raise Problem if it is invalid."""
+    if members_count(body) > _MEMBERS_COUNT:
+        raise _too_large("the transaction has too many comparisons and operations")
+    wanted = decoded(_decoder, body, _EXAMPLE)
+    try:
+        transaction = wanted.operation()
+    except ValueError as error:
+        raise bad_body(str(error)) from error
+    try:
+        transaction.check()
+    except TransactionTooLarge as error:
+        raise _too_large(str(error)) from error
+    except ValueError as error:
+        raise Problem(422, "key_written_twice", str(error), outcome=NOT_DONE) from error
+    return transaction
+
+
+def _too_large(detail: str) -> Problem:
+    return Problem(422, "too_many_operations", detail, outcome=NOT_DONE)
+
+
+def _results(transaction: Transaction, done: Transacted | TransactionDone) -> Steps[list[OperationResult]]:
+    results = []
+    operations = transaction.then if done.succeeded else transaction.otherwise
+    for operation, outcome in zip(operations, done.results, strict=True):
+        results.append((yield from _result(operation, outcome)))
+    return results
+
+
+def _result(operation: Operation, outcome: OperationDone) -> Steps[OperationResult]:
+    if isinstance(outcome, PutDone):
+        assert isinstance(operation, Put)
+        put = PutResult(*split(operation.key), prev=pair_document(outcome.previous) if operation.wants_previous else UNSET)
+        fill(put, outcome.record, has_value=False)
+        return OperationResult(put=put)
+    if isinstance(outcome, DeleteDone):
+        assert isinstance(operation, DeleteRange)
+        prevs = yield from record_documents((pair.key, pair.record) for pair in outcome.previous)
+        return OperationResult(delete=DeleteResult(outcome.deleted_count, prevs if operation.wants_previous else UNSET))
+    if isinstance(outcome, TransactionDone):
+        assert isinstance(operation, Transaction)
+        return OperationResult(txn=NestedResult(outcome.succeeded, (yield from _results(operation, outcome))))
+    assert isinstance(operation, GetRange)
+    kvs = yield from record_documents(((pair.key, pair.record) for pair in outcome.pairs), not operation.keys_only)
+    return OperationResult(get=GetResult(kvs, outcome.count))
+
+
+def _checked(key: bytes, least_bytes: int = 0) -> bytes:
+    if not least_bytes <= len(key) <= limits.KEY_BYTES:
+        raise bad_key(f"a key must have {least_bytes} to {limits.KEY_BYTES} bytes, not {len(key)}")
+    return key

@@ -1,0 +1,130 @@
+"""/v1/watch: changes of keys as they happen."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import Final, cast
+
+from klein import Klein
+from twisted.internet.interfaces import IReactorTime
+
+from hraft import limits
+from hraft.http.messages import Request, Response
+from hraft.http.streams import EventStream, StreamedResponse, event_stream_headers
+from hraft.kv.store import KeyValueStore
+from hraft.node import NodeService
+from hraft.web.parameters import RANGE, Bytes, Choice, Flag, Number, Query, QueryParameters, bad, bad_key, range_of
+from hraft.web.permissions import READER, Keys
+from hraft.web.plans import Call, Plan, check_caught_up
+from hraft.web.routing import Endpoint
+from hraft.web.store.watch_hub import Form, Hub, Watcher, WatchFilter
+
+KEY: Final = Bytes("key", "one key")
+SINCE: Final = Number("since", "send all changes after this revision; default: from now on", code="bad_revision")
+PREV: Final = Flag("prev", "include the previous value with each event")
+LEVEL: Final = Choice(
+    "level",
+    "where a watch without since starts: linearizable, after all acknowledged writes; or stale, the local data of this node",
+    "bad_level",
+    ("linearizable", "stale"),
+)
+_PARAMETERS: Final = QueryParameters((KEY, *RANGE, SINCE, PREV, LEVEL), (b"accept", b"last-event-id"))
+
+
+@dataclass(frozen=True, slots=True)
+class WatchRequest:
+    """Parameters of a watch.
+
+    `since`: send the changes after this revision; None: only new changes.
+    `is_stale`: start from this node's latest revision, without a request to the leader.
+    """
+
+    filter: WatchFilter
+    since: int | None
+    is_stale: bool
+
+
+def watch_request(request: Request) -> WatchRequest:
+    """Parse a request for a watch. Raise Problem for a bad one."""
+    query = _PARAMETERS.of(request)
+    start, end = _range(query)
+    watch_filter = WatchFilter(start, end, PREV.of(query), _form(request.header(b"accept")))
+    last_event_id = request.header(b"last-event-id")
+    since = SINCE.of({SINCE.name: last_event_id} if last_event_id else query)
+    return WatchRequest(watch_filter, since, LEVEL.of(query) == "stale")
+
+
+def _range(query: Query) -> tuple[bytes, bytes | None]:
+    """Return the range to watch, as in `hraft.kv.commands`; by default all keys."""
+    key = KEY.of(query)
+    if key is None:
+        return range_of(query, may_be_all=True)
+    if query.keys() & {parameter.name for parameter in RANGE}:
+        raise bad("pass exactly one of key, prefix, or start and end")
+    if not key:
+        raise bad_key("a key must have at least one byte; omit it to watch all keys")
+    return key, None
+
+
+def _form(accept: bytes | None) -> Form:
+    """Return the supported type that an Accept header prefers, the first of equal ones; by default server-sent events."""
+    best, best_quality = Form.EVENTS, 0.0
+    for kind in (accept or b"").lower().split(b","):
+        named, _, parameters = kind.partition(b";")
+        quality = _quality(parameters)
+        if named.strip() in (Form.EVENTS.value, Form.LINES.value) and quality > best_quality:
+            best, best_quality = Form(named.strip()), quality
+    return best
+
+
+def _quality(parameters: bytes) -> float:
+    """Return the weight `q` among the parameters of a type (RFC 9110, Section 12.4.2), which is 1 by default."""
+    found = re.search(rb"(?:^|;)[ \t]*q=(0(?:\.[0-9]{0,3})?)[ \t]*(?:;|$)", parameters)
+    return float(found[1]) if found else 1.0
+
+
+class WatchApi:
+    """Streams changes to watchers. `hub` has all watchers of this node."""
+
+    app = Klein()
+    is_open_after_removal = False
+
+    def __init__(self, node: NodeService, clock: IReactorTime, watchers_count: int = limits.WATCHERS_COUNT) -> None:
+        self._node = node
+        self.hub = Hub(clock, self._store, watchers_count, node.leaderless_seconds)
+        node.observe(self.hub)
+
+    def stop(self) -> None:
+        """End all watches."""
+        self.hub.stop()
+
+    @app.route("/v1/watch", methods=["GET"])
+    @Endpoint(
+        READER,
+        "Stream changes as server-sent events or JSON lines",
+        parameters=_PARAMETERS,
+        responses={200: str},
+        problems=("compacted", "too_many_watchers"),
+    )
+    def get(self, request: Request) -> Plan[Response]:
+        """Begin a watch once this node has the revision to start from."""
+        watch = watch_request(request)
+
+        async def ask(node: NodeService) -> Response:
+            self.hub.check(None)
+            if watch.is_stale:
+                check_caught_up(node)
+            elif watch.since is None or watch.since > self._store().revision:
+                # Only the leader knows the latest revision, and whether there is one that this node does not have yet.
+                await node.confirm_read()
+            self.hub.check(watch.since)
+            return Response(200, event_stream_headers(watch.filter.form.value), stream=begin)
+
+        def begin(response: StreamedResponse) -> None:
+            EventStream[Watcher](response, self.hub, lambda stream: self.hub.add(watch.filter, watch.since, stream))
+
+        return Call(ask, (Keys(watch.filter.start, watch.filter.end),))
+
+    def _store(self) -> KeyValueStore:
+        return cast(KeyValueStore, self._node.state_machine)

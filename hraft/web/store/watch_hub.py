@@ -1,0 +1,649 @@
+"""Sends changes of keys to watchers: each watcher gets every change that matches its filter, once and in order.
+
+Watchers with equal filters form a group and are sent the same bytes. When a client reads too slowly, its watcher leaves the group
+and keeps only its position: the last revision that was sent to it. When the client reads again, the watcher gets the missing
+changes from the store's history, a portion at a time, and rejoins its group. So there are no queues per watcher.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections import Counter
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from enum import Enum
+from typing import Final, Generic, Protocol, TypeVar, cast
+
+import msgspec
+from msgspec import UNSET, UnsetType
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+
+from hraft import limits
+from hraft.http.problems import NOT_DONE, RETRY_AFTER_SECONDS, Problem, retry_later, stopping
+from hraft.http.turns import Steps, at_once
+from hraft.kv.commands import TO_THE_LAST, is_within
+from hraft.kv.encoding import split
+from hraft.kv.history import Change, Event
+from hraft.turn_share import SLICE_SECONDS, WATCH_TURN_SECONDS
+from hraft.web.bodies import STEP_BYTES, STEP_RECORDS_COUNT, KeyDocument, RecordDocument, fill, record_document
+
+#: Changed keys that are sent to all lagging watchers in one reactor turn. A larger revision takes several turns.
+WATCH_TURN_CHANGES_COUNT = 1000
+#: The same for the values of one revision.
+WATCH_TURN_BYTES = 256 * 1024
+#: How often the hub checks for idle groups and for watchers that do not read.
+WATCH_LOOK_SECONDS = 1.0
+
+
+# --- errors -----------------------------------------------------------------------------------------
+
+
+def compacted(position: int, oldest_revision: int) -> Problem:
+    """Return the error for a watch whose next changes were removed from the history. The client must read the keys again."""
+    kept = f"the history starts after revision {oldest_revision}, so changes since {position} are no longer available"
+    detail = f"{kept}: read the keys again, and watch from the revision of that response"
+    return Problem(410, "compacted", detail, oldest_revision=oldest_revision)
+
+
+def unknown_revision(since: int, revision: int) -> Problem:
+    """Return the error for a revision that does not exist yet. It may be from another cluster."""
+    detail = f"revision {since} does not exist yet; the store is at revision {revision}"
+    return Problem(400, "bad_revision", detail, revision=revision)
+
+
+def too_slow(position: int) -> Problem:
+    """Return the error for a watcher that does not read. The client can resume from its last revision."""
+    seconds, size_kib = limits.WATCH_UNREAD_SECONDS, limits.WATCH_PORTION_BYTES // 1024
+    detail = f"the client read less than {size_kib} KiB in {seconds:g} s; everything up to revision {position} was sent"
+    return Problem(408, "too_slow", detail)
+
+
+def too_many(watchers_count: int) -> Problem:
+    """Return the error for a watch above the limit of this node."""
+    headers = {b"Retry-After": str(RETRY_AFTER_SECONDS)}
+    return Problem(429, "too_many_watchers", f"the limit of {watchers_count} watches on this node is reached", headers)
+
+
+def leaderless() -> Problem:
+    """Return the error for watches on a node that may be cut off from the others. Clients resume them elsewhere, as at a stop."""
+    seconds = limits.WATCH_LEADERLESS_SECONDS
+    detail = f"no leader: this node had no contact with a leader for {seconds:g} s, and may miss changes; use another node"
+    return retry_later("stopping", detail, outcome=NOT_DONE)
+
+
+# --- finding the groups that watch a key ------------------------------------------------------------
+
+Found = TypeVar("Found")
+
+
+class Interests(Generic[Found]):
+    """Maps keys and ranges to objects, and finds all objects for a key in the order in which they were added.
+
+    A look-up costs a binary search, however many objects there are. The bounds of all ranges divide the keys into segments, and
+    each segment has the objects whose range covers it.
+    """
+
+    def __init__(self) -> None:
+        self._keys: dict[bytes, dict[Found, None]] = {}
+        #: Segment i starts at bound i and ends at the next bound. The first segment starts before all keys.
+        self._bounds: list[bytes] = [b""]
+        self._covering: list[dict[Found, None]] = [{}]
+        self._uses: Counter[bytes] = Counter()
+
+    def add(self, start: bytes, end: bytes | None, found: Found) -> None:
+        """Add an object. `end` is as in `hraft.kv.commands`: None for the single key `start`, empty for all keys from `start`."""
+        if end is None:
+            self._keys.setdefault(start, {})[found] = None
+            return
+        for bound in (start, end):
+            self._split(bound)
+        for covering in self._segments(start, end):
+            covering[found] = None
+
+    def remove(self, start: bytes, end: bytes | None, found: Found) -> None:
+        """Remove an object that was added with the same arguments."""
+        if end is None:
+            interested = self._keys[start]
+            del interested[found]
+            if not interested:
+                del self._keys[start]
+            return
+        for covering in self._segments(start, end):
+            del covering[found]
+        for bound in (start, end):
+            self._merge(bound)
+
+    def at(self, key: bytes) -> Iterator[Found]:
+        """Return all objects whose key or range contains this key."""
+        yield from self._keys.get(key, ())
+        yield from self._covering[bisect_right(self._bounds, key) - 1]
+
+    def _segments(self, start: bytes, end: bytes) -> list[dict[Found, None]]:
+        first = bisect_left(self._bounds, start)
+        return self._covering[first:] if end == TO_THE_LAST else self._covering[first : bisect_left(self._bounds, end)]
+
+    def _split(self, bound: bytes) -> None:
+        self._uses[bound] += 1
+        place = bisect_left(self._bounds, bound)
+        if place == len(self._bounds) or self._bounds[place] != bound:
+            self._bounds.insert(place, bound)
+            self._covering.insert(place, dict(self._covering[place - 1]))
+
+    def _merge(self, bound: bytes) -> None:
+        """Remove a bound that no range uses. The segments on both sides of it are equal then."""
+        self._uses[bound] -= 1
+        if not self._uses[bound]:
+            del self._uses[bound]
+            if bound:
+                place = bisect_left(self._bounds, bound)
+                del self._bounds[place], self._covering[place]
+
+
+# --- filters and messages ---------------------------------------------------------------------------
+
+
+class Form(Enum):
+    """The format of messages: server-sent events (HTML standard, 9.2) or lines of JSON. The value is the Content-Type."""
+
+    EVENTS = b"text/event-stream"
+    LINES = b"application/x-ndjson"
+
+
+@dataclass(frozen=True, slots=True)
+class WatchFilter:
+    """The changes that a watcher receives: of the key `start`, or of `[start, end)` as in `hraft.kv.commands`.
+
+    `wants_previous`: include the previous record of each key.
+    """
+
+    start: bytes
+    end: bytes | None
+    wants_previous: bool = False
+    form: Form = Form.EVENTS
+
+    def sees(self, key: bytes) -> bool:
+        return is_within(key, self.start, self.end)
+
+    @property
+    def event_form(self) -> Hashable:
+        """Filters with the same value encode events alike."""
+        return self.wants_previous
+
+    def event(self, event: Event) -> bytes:
+        """Encode an event for `change`. An empty result means that the watch leaves it out."""
+        return event_text(event, self.wants_previous)
+
+    def begin(self, revision: int) -> bytes:
+        """Return the first message."""
+        return self.progress(revision)
+
+    def change(self, revision: int, events: Sequence[bytes]) -> bytes:
+        """Return the message with the events of one revision, which `event` has encoded."""
+        fields = b'"revision":%d,"events":[%b]' % (revision, b",".join(events))
+        return self._message(b"change", b"id: %d\n" % revision, fields)
+
+    def progress(self, revision: int) -> bytes:
+        """Return the message that all changes up to this revision were sent."""
+        return self._message(b"progress", b"id: %d\n" % revision, b'"revision":%d' % revision)
+
+    def error(self, problem: Problem) -> bytes:
+        """Return the last message of a watch, with the reason for its end."""
+        body = problem.body(b"GET")
+        return self._message(b"error", b"", (body if self.form is Form.EVENTS else _untyped(body))[1:-1])
+
+    def _message(self, kind: bytes, id_line: bytes, fields: bytes) -> bytes:
+        """Return a message with these members of a JSON object. They contain no line ends, because JSON escapes them."""
+        if self.form is Form.EVENTS:
+            return b"%bevent: %b\ndata: {%b}\n\n" % (id_line, kind, fields)
+        return b'{"type":"%b",%b}\n' % (kind, fields)
+
+
+class _Put(RecordDocument, tag_field="type", tag="put", gc=False):
+    prev: RecordDocument | UnsetType | None = UNSET
+
+
+class _Delete(KeyDocument, tag_field="type", tag="delete", gc=False):
+    mod_revision: int = 0
+    prev: RecordDocument | UnsetType | None = UNSET
+
+
+def event_text(event: Event, wants_previous: bool) -> bytes:
+    """Encode an event as JSON."""
+    record, previous = event.record, event.previous
+    document: _Put | _Delete
+    if record is None:
+        document = _Delete(*split(event.key), event.revision)
+    else:
+        document = _Put(*split(event.key))
+        fill(document, record)
+    if wants_previous:
+        document.prev = None if previous is None else record_document(event.key, previous)
+    return _encode(document)
+
+
+def _untyped(body: bytes) -> bytes:
+    """Remove the `type` of a problem (always about:blank). Lines of JSON use `type` for the kind of message."""
+    document = msgspec.json.decode(body, type=dict[str, object])
+    del document["type"]
+    return _encode(document)
+
+
+_encode: Final = msgspec.json.Encoder().encode
+
+
+# --- hub --------------------------------------------------------------------------------------------
+
+
+_T = TypeVar("_T")
+
+
+class Store(Protocol):
+    """The parts of the key-value store that a hub uses."""
+
+    @property
+    def revision(self) -> int: ...
+    @property
+    def oldest_revision(self) -> int: ...
+    @property
+    def kept_revision(self) -> int: ...
+    def changes_after(self, revision: int) -> Iterable[Change]: ...
+
+
+class Stream(Protocol):
+    """The connection of one watcher. It calls `is_full` and `has_room` of the hub when its write buffer fills or drains."""
+
+    @property
+    def is_full(self) -> bool:
+        """Return whether the write buffer is full. Within a call of the hub, only `send` may change this."""
+
+    def send(self, data: bytes) -> None: ...
+
+    def end(self, last: bytes) -> None:
+        """Send the last message if possible, and close."""
+
+
+class Watcher:
+    """A client and its filter. `position` is the last revision sent to it; members of a group use the hub's position."""
+
+    __slots__ = ("full_since_seconds", "group", "large", "position", "stream", "view")
+
+    def __init__(self, view: WatchFilter, position: int, stream: Stream) -> None:
+        self.view = view
+        self.position = position
+        self.stream = stream
+        self.group: _Group | None = None
+        #: The next message, while a large change is rendered for it.
+        self.large: Steps[bytes] | None = None
+        self.full_since_seconds: float | None = None
+
+
+class _Group:
+    """Watchers with equal filters that are at the hub's position."""
+
+    def __init__(self, view: WatchFilter, now: float) -> None:
+        self.view = view
+        self.members: dict[Watcher, None] = {}
+        self.unsent: list[bytes] = []
+        self.unsent_bytes = 0
+        self.sent_seconds = now
+
+
+class Hub:
+    """All watchers of one node, which it observes. Timers run only while there are watchers."""
+
+    def __init__(
+        self,
+        clock: IReactorTime,
+        store: Callable[[], Store],
+        watchers_count: int = limits.WATCHERS_COUNT,
+        leaderless_seconds: Callable[[], float] = lambda: 0.0,
+    ) -> None:
+        """`store` returns the current store, because a snapshot from the leader replaces it.
+
+        `leaderless_seconds` returns for how long this node had no contact with a leader.
+        """
+        self._clock = clock
+        self._store = store
+        self._watchers_count = watchers_count
+        self._leaderless_seconds = leaderless_seconds
+        self._watchers: dict[Watcher, None] = {}
+        self._groups: dict[WatchFilter, _Group] = {}
+        self._interests: Interests[_Group] = Interests()
+        #: The last revision that was sent to all groups, and the revision of the message that is being sent to some of them.
+        self._position = 0
+        self._sending = 0
+        #: Lagging watchers that can receive data, longest waiting first; and watchers whose write buffer is full.
+        self._behind: dict[Watcher, None] = {}
+        self._full: dict[Watcher, None] = {}
+        self._delivery_call: IDelayedCall | None = None
+        #: A change with very many events, while it is rendered for all groups in slices. Until it was sent, the position is that
+        #: of the previous change, and no watcher joins a group.
+        self._large: Steps[bool] | None = None
+        #: Watchers that are ahead of the groups meanwhile.
+        self._ahead: dict[Watcher, None] = {}
+        self._not_before_seconds = 0.0
+        self._catch_up_call: IDelayedCall | None = None
+        self._check_call: IDelayedCall | None = None
+        self._is_stopped = False
+
+    def __len__(self) -> int:
+        return len(self._watchers)
+
+    # --- adding and removing watchers ------------------------------------------------------------
+
+    def check(self, since: int | None) -> None:
+        """Raise Problem if a watch after this revision is not possible. None stands for the current revision."""
+        store = self._store()
+        if self._is_stopped:
+            raise stopping()
+        if self._is_leaderless():
+            raise leaderless()
+        if len(self._watchers) >= self._watchers_count:
+            raise too_many(self._watchers_count)
+        if since is None:
+            return
+        if since > store.revision:
+            raise unknown_revision(since, store.revision)
+        if since < store.oldest_revision:
+            raise compacted(since, store.oldest_revision)
+
+    def add(self, view: WatchFilter, since: int | None, stream: Stream) -> Watcher:
+        """Add a watcher for the changes after `since`, or for new changes only. Call `check` before."""
+        self._deliver()
+        watcher = Watcher(view, self._store().revision if since is None else since, stream)
+        self._watchers[watcher] = None
+        stream.send(view.begin(watcher.position))
+        self._continue(watcher)
+        if self._check_call is None:
+            self._check_call = self._clock.callLater(WATCH_LOOK_SECONDS, self._check_watchers)
+        return watcher
+
+    def remove(self, watcher: Watcher) -> None:
+        """Remove a watcher. Do nothing if it was removed already."""
+        if self._watchers.pop(watcher, self) is self:
+            return
+        self._behind.pop(watcher, None)
+        self._ahead.pop(watcher, None)
+        self._full.pop(watcher, None)
+        self._leave(watcher)
+        if not self._watchers:
+            for timer in (self._delivery_call, self._catch_up_call, self._check_call):
+                if timer is not None:
+                    timer.cancel()
+            self._delivery_call = self._catch_up_call = self._check_call = self._large = None
+
+    def stop(self) -> None:
+        """End all watches and refuse new ones, because the node is stopping."""
+        self._is_stopped = True
+        for watcher in list(self._watchers):
+            self._disconnect(watcher, stopping())
+
+    def is_full(self, watcher: Watcher) -> None:
+        """Stop sending to a watcher whose write buffer is full, and start its timeout."""
+        if watcher in self._watchers and watcher not in self._full:
+            if watcher.group is not None:
+                watcher.position = self._sending
+                self._leave(watcher)
+            self._full[watcher] = None
+            watcher.full_since_seconds = self._clock.seconds()
+
+    def has_room(self, watcher: Watcher) -> None:
+        """Continue with a watcher whose write buffer has drained, in a later turn."""
+        if self._full.pop(watcher, self) is not self:
+            self._wait(watcher)
+
+    def delivered(self, watchers: Iterable[Watcher]) -> int | None:
+        """Send what is new. Return the revision up to which these watchers have received everything; None if one of them lags."""
+        self._deliver()
+        return self._position if all(watcher.group is not None for watcher in watchers) else None
+
+    # --- delivering new changes ------------------------------------------------------------------
+
+    def applied(self) -> None:
+        """Schedule a delivery, because the store has changed or was replaced.
+
+        The next delivery waits at least as long as the last one took, so that deliveries use at most half of the reactor's time.
+        """
+        if self._watchers and self._delivery_call is None:
+            seconds = max(0.0, self._not_before_seconds - self._clock.seconds())
+            self._delivery_call = self._clock.callLater(seconds, self._delivery_due)
+
+    def leading(self, term: int | None) -> None:
+        """Do nothing: it does not matter which node leads."""
+
+    def _delivery_due(self) -> None:
+        self._delivery_call = None
+        began_seconds = self._clock.seconds()
+        if self._large is None:
+            self._deliver()
+        elif _run_slice(self._large, self._clock) is not None:
+            self._large = None
+        now = self._clock.seconds()
+        self._not_before_seconds = now + (now - began_seconds)
+        if self._position != self._store().revision:
+            self.applied()
+        if self._large is None:
+            ahead, self._ahead = self._ahead, {}
+            for watcher in ahead:
+                self._continue(watcher)
+
+    def _deliver(self) -> None:
+        """Send the changes after the hub's position to the groups, and advance the position.
+
+        Large changes, and those for which no time is left, are sent in later turns.
+        """
+        store = self._store()
+        if store.revision == self._position or self._large is not None:
+            return
+        if store.kept_revision > self._position:
+            for watcher in [watcher for group in self._groups.values() for watcher in group.members]:
+                self._disconnect(watcher, compacted(self._position, store.oldest_revision))
+        if self._groups:
+            unsent: dict[_Group, None] = {}
+            until_seconds = self._clock.seconds() + WATCH_TURN_SECONDS
+            for change in store.changes_after(self._position):
+                if _is_large(change):
+                    self._large = self._take_large(change)
+                    break
+                at_once(self._take(change, unsent))
+                self._position = change.revision
+                if self._clock.seconds() >= until_seconds:
+                    break
+            for group in unsent:
+                self._send_unsent(group)
+            if self._position != store.revision:
+                self.applied()
+        else:
+            self._position = store.revision
+        self._sending = self._position
+
+    def _take_large(self, change: Change) -> Steps[bool]:
+        unsent: dict[_Group, None] = {}
+        yield from self._take(change, unsent)
+        for group in unsent:
+            self._send_unsent(group)
+        self._position = change.revision
+        return True
+
+    def _take(self, change: Change, unsent: dict[_Group, None]) -> Steps[None]:
+        """Render a change for every group that watches it, in steps, and send full portions."""
+        seen: dict[_Group, list[bytes]] = {}
+        size_bytes = 0
+        for number, event in enumerate(change.events, 1):
+            size_bytes += 0 if number == 1 else event.size_bytes
+            if number % STEP_RECORDS_COUNT == 0 or size_bytes > STEP_BYTES:
+                size_bytes = 0
+                yield
+            texts: dict[Hashable, bytes] = {}
+            for group in self._interests.at(event.key):
+                form = group.view.event_form
+                if form not in texts:
+                    texts[form] = group.view.event(event)
+                if texts[form]:
+                    seen.setdefault(group, []).append(texts[form])
+        self._sending = change.revision
+        for group, events in seen.items():
+            message = group.view.change(change.revision, events)
+            group.unsent.append(message)
+            group.unsent_bytes += len(message)
+            unsent[group] = None
+            if group.unsent_bytes >= limits.WATCH_PORTION_BYTES:
+                self._send_unsent(group)
+
+    def _send_unsent(self, group: _Group) -> None:
+        if group.unsent:
+            data = b"".join(group.unsent)
+            group.unsent, group.unsent_bytes = [], 0
+            self._send(group, data)
+
+    def _send(self, group: _Group, data: bytes) -> None:
+        group.sent_seconds = self._clock.seconds()
+        for watcher in list(group.members):
+            watcher.stream.send(data)
+
+    # --- lagging watchers ------------------------------------------------------------------------
+
+    def _wait(self, watcher: Watcher) -> None:
+        self._behind[watcher] = None
+        if self._catch_up_call is None:
+            self._catch_up_call = self._clock.callLater(0, self._catch_up)
+
+    def _catch_up(self) -> None:
+        """Send a portion to some lagging watchers, limited by WATCH_TURN_CHANGES_COUNT and WATCH_TURN_SECONDS."""
+        self._catch_up_call = None
+        events_count, until_seconds = WATCH_TURN_CHANGES_COUNT, self._clock.seconds() + WATCH_TURN_SECONDS
+        while self._behind and events_count > 0 and self._clock.seconds() <= until_seconds:
+            watcher = next(iter(self._behind))
+            del self._behind[watcher]
+            # A watcher without matching events costs time, too.
+            events_count -= 1 + self._send_missed(watcher, events_count)
+            if watcher in self._watchers:
+                self._continue(watcher)
+        if self._behind and self._catch_up_call is None:  # _continue may have scheduled it already.
+            self._catch_up_call = self._clock.callLater(0, self._catch_up)
+
+    def _continue(self, watcher: Watcher) -> None:
+        """Let a watcher join its group, or wait for more data, depending on its position."""
+        if watcher.stream.is_full:
+            self.is_full(watcher)
+        elif watcher.position > self._position or (watcher.position == self._position and self._large is not None):
+            self._ahead[watcher] = None
+        elif watcher.position == self._position:
+            self._join(watcher)
+        else:
+            self._wait(watcher)
+
+    def _send_missed(self, watcher: Watcher, events_count: int) -> int:
+        """Send a portion, or render a slice of a large change. Return the number of events examined."""
+        if watcher.large is not None:
+            message = _run_slice(watcher.large, self._clock)
+            if message is not None:
+                watcher.large = None
+                if message:
+                    watcher.stream.send(message)
+            return WATCH_TURN_CHANGES_COUNT
+        store = self._store()
+        if store.kept_revision > watcher.position:
+            self._disconnect(watcher, compacted(watcher.position, store.oldest_revision))
+            return 0
+        view, messages, size_bytes, looked_at_count = watcher.view, [], 0, 0
+        for change in store.changes_after(watcher.position):
+            if change.revision > self._position or size_bytes >= limits.WATCH_PORTION_BYTES or looked_at_count >= events_count:
+                break
+            if _is_large(change):
+                if not looked_at_count:
+                    watcher.large = _large_message(watcher, change)
+                break
+            looked_at_count += len(change.events)
+            watcher.position = change.revision
+            events = _seen(view, change.events)
+            if events:
+                messages.append(view.change(change.revision, events))
+                size_bytes += len(messages[-1])
+        if messages:
+            watcher.stream.send(b"".join(messages))
+        return looked_at_count
+
+    # --- groups ----------------------------------------------------------------------------------
+
+    def _join(self, watcher: Watcher) -> None:
+        view = watcher.view
+        group = self._groups.get(view)
+        if group is None:
+            group = self._groups[view] = _Group(view, self._clock.seconds())
+            self._interests.add(view.start, view.end, group)
+        group.members[watcher] = None
+        watcher.group = group
+
+    def _leave(self, watcher: Watcher) -> None:
+        group, watcher.group = watcher.group, None
+        if group is not None:
+            del group.members[watcher]
+            if not group.members:
+                del self._groups[group.view]
+                self._interests.remove(group.view.start, group.view.end, group)
+
+    # --- timeouts --------------------------------------------------------------------------------
+
+    def _is_leaderless(self) -> bool:
+        return self._leaderless_seconds() >= limits.WATCH_LEADERLESS_SECONDS
+
+    def _check_watchers(self) -> None:
+        """Send progress messages to idle groups, and disconnect watchers that do not read, or all if there is no leader."""
+        self._check_call = self._clock.callLater(WATCH_LOOK_SECONDS, self._check_watchers)
+        if self._is_leaderless():
+            for watcher in list(self._watchers):
+                self._disconnect(watcher, leaderless())
+            return
+        now = self._clock.seconds()
+        for group in list(self._groups.values()):
+            if now - group.sent_seconds >= limits.WATCH_SILENCE_SECONDS:
+                message = group.view.progress(self._position)
+                if message:
+                    self._send(group, message)
+        for watcher in list(self._full):
+            assert watcher.full_since_seconds is not None
+            if now - watcher.full_since_seconds >= limits.WATCH_UNREAD_SECONDS:
+                self._disconnect(watcher, too_slow(watcher.position))
+
+    def _disconnect(self, watcher: Watcher, problem: Problem) -> None:
+        self.remove(watcher)
+        watcher.stream.end(watcher.view.error(problem))
+
+
+def _is_large(change: Change) -> bool:
+    """Return whether a change must be rendered in slices."""
+    events = change.events
+    if len(events) > WATCH_TURN_CHANGES_COUNT:
+        return True
+    return len(events) > 1 and sum(event.size_bytes for event in events) > WATCH_TURN_BYTES
+
+
+def _run_slice(steps: Steps[_T], clock: IReactorTime) -> _T | None:
+    """Run steps for SLICE_SECONDS. Return the result if it is complete, else None."""
+    until_seconds = clock.seconds() + SLICE_SECONDS
+    try:
+        next(steps)
+        while clock.seconds() < until_seconds:
+            next(steps)
+    except StopIteration as stop:
+        return cast(_T, stop.value)
+    return None
+
+
+def _large_message(watcher: Watcher, change: Change) -> Steps[bytes]:
+    """Render a change with very many events for one watcher, and advance its position."""
+    events: list[bytes] = []
+    size_bytes = 0
+    for number, event in enumerate(change.events, 1):
+        events += _seen(watcher.view, (event,))
+        size_bytes += event.size_bytes
+        if number % STEP_RECORDS_COUNT == 0 or size_bytes > STEP_BYTES:
+            size_bytes = 0
+            yield
+    watcher.position = change.revision
+    return watcher.view.change(change.revision, events) if events else b""
+
+
+def _seen(view: WatchFilter, events: Iterable[Event]) -> list[bytes]:
+    return [text for event in events if view.sees(event.key) and (text := view.event(event))]

@@ -1,0 +1,97 @@
+"""Creates the HTTP API of a node from its parts. Each handler declares its permission with `hraft.web.routing.Endpoint`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from types import MappingProxyType
+from typing import Any
+
+from hraft import limits
+from hraft.http.http2 import Application
+from hraft.http.site import HttpSite
+from hraft.metrics import DiskCounters
+from hraft.node import NodeService
+from hraft.web.access_log import Observer
+from hraft.web.admin.cluster import ClusterApi, MemberApi
+from hraft.web.admin.health import HealthApi
+from hraft.web.admin.prometheus import Certificate, MetricsApi, Peers, Sources, Stalls
+from hraft.web.admin.snapshot import SnapshotApi
+from hraft.web.admin.top import RequestsApi
+from hraft.web.admin.users import UsersApi
+from hraft.web.api import Api
+from hraft.web.dashboard import DashboardApi
+from hraft.web.guard import Guard
+from hraft.web.openapi import OpenApi
+from hraft.web.routing import HttpCounters
+from hraft.web.store.browse import BrowseApi
+from hraft.web.store.hraftd import KeyApi
+from hraft.web.store.kv import KeyValueApi, ListingApi
+from hraft.web.store.leases import LeaseApi, LeaseClock, SessionApi
+from hraft.web.store.locks import LockApi
+from hraft.web.store.transactions import TransactionApi
+from hraft.web.store.watch import WatchApi
+from hraft.web.store.watch_hub import Hub
+
+
+def node_api(
+    node: NodeService,
+    site: HttpSite,
+    *,
+    leases: LeaseClock | None = None,
+    forward: bool = False,
+    guard: Guard | None = None,
+    backups: Callable[[], object] = lambda: None,
+    disk: DiskCounters | None = None,
+    peers: Peers | None = None,
+    stalls: Stalls | None = None,
+    log_counts: Mapping[str, int] = MappingProxyType({}),
+    certificates: Sequence[Certificate] = (),
+    join_answers: Mapping[str, str] = MappingProxyType({}),
+    observers: list[Observer] | None = None,
+    extensions: Callable[[Hub], Sequence[Any]] = lambda hub: (),
+    http2: Callable[[Api, Hub], Application | None] = lambda api, hub: None,
+) -> Api:
+    """Return the API of a node, for `site` to serve.
+
+    `leases`: renews leases. None if the state machine belongs to an application; then there are no endpoints for keys.
+    `forward`: followers forward writes to /key to the leader, as they always do under /v1.
+    `backups`: returns the status of scheduled backups.
+    `join_answers`: the last response of each node at --join, for the dashboard.
+    `observers`: are called for each request. The list can change at any time.
+    `extensions`: returns more parts for the store, such as the API of etcd. It gets the hub of all watches.
+    `http2`: returns what answers requests over HTTP/2, if anything.
+    The other arguments are sources of /metrics.
+    """
+    clock, counters = site.clock, HttpCounters(site.clock.seconds)
+    pages_count = max(1, min(limits.EVENT_STREAMS_COUNT, site.connections_limit // 8))
+    dashboard, snapshots = DashboardApi(node, clock, counters.writes, join_answers, pages_count), SnapshotApi(clock)
+    watches = WatchApi(node, clock, min(limits.WATCHERS_COUNT, site.connections_limit * 3 // 4))
+    observers = [] if observers is None else observers
+    parts: list[Any] = [
+        RequestsApi(clock, observers),
+        ClusterApi(backups, None if guard is None else guard.logins),
+        MemberApi(),
+        UsersApi(None if guard is None else guard.logins),
+        HealthApi(),
+        MetricsApi(Sources(node, counters, site, watches.hub, disk, peers, stalls, certificates, log_counts, backups)),
+        dashboard,
+        snapshots,
+    ]
+    if leases is not None:
+        parts += [
+            KeyApi(forward),
+            KeyValueApi(),
+            ListingApi(),
+            BrowseApi(),
+            TransactionApi(),
+            LeaseApi(leases),
+            LockApi(),
+            SessionApi(),
+            watches,
+            *extensions(watches.hub),
+            OpenApi(lambda: api.routes),
+        ]
+    streaming = watches, snapshots, dashboard
+    api = Api(node, parts, site.scheduler, guard, counters, streaming, observers, site.memory)
+    api.http2 = http2(api, watches.hub)
+    return api
