@@ -15,7 +15,7 @@ from hraft.testing import Cluster, NodeProcess
 
 PAGE = Path(__file__).resolve().parent.parent / "docs" / "embedding.md"
 EXAMPLES = re.findall(r"```python\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)
-APPLICATION, COUNTER, IN_A_THREAD, ITS_TEST, TEST_WITH_A_NODE = EXAMPLES
+APPLICATION, COUNTER, _, IN_A_THREAD, ITS_TEST, TEST_WITH_A_NODE = EXAMPLES
 
 
 def test_the_example(hraft_cluster: Callable[..., Cluster]) -> None:

@@ -23,7 +23,7 @@ from hraft.client.encoding import read_record
 from hraft.client.errors import BY_CODE, BadResponse, ClientError, Closed, ConditionFailed, OutcomeUnknown, Refused, Unavailable
 from hraft.client.event_log import EventLog
 from hraft.errors import BadAddress
-from hraft.net.addresses import check_no_user, parse_address, without_query
+from hraft.net.addresses import check_no_user, parse_address, parse_prefix, without_query
 
 #: Timeout of the first attempt of a call that may be repeated. It doubles with each further attempt.
 CLIENT_FIRST_ATTEMPT_SECONDS = 2.0
@@ -56,7 +56,7 @@ def default_endpoints() -> str:
 
 
 def parse_endpoint(text: str) -> str:
-    """Return http://host:port or host:port as scheme://host:port. Raises BadAddress, TypeError for anything but text."""
+    """Return [scheme://]host[:port][/path] with its scheme and port. Raises BadAddress, TypeError for anything but text."""
     if not isinstance(text, str):
         raise TypeError(f"an endpoint must be str, and not {type(text).__name__} {text!r:.80}; write http://host:port")
     check_no_user(text)
@@ -70,12 +70,13 @@ def parse_endpoint(text: str) -> str:
         raise BadAddress(f"bad endpoint {shown!r}: write http://host:port or https://host:port")
     if not parts.netloc:
         raise BadAddress(f"bad endpoint {shown!r}: the host is missing: write http://host:port")
-    if parts.path not in ("", "/") or parts.query or parts.fragment:
-        raise BadAddress(f"bad endpoint {shown!r}: write the scheme, host and port alone: http://host:port")
+    if parts.query or parts.fragment:
+        raise BadAddress(f"bad endpoint {shown!r}: omit the query: write http://host:port or http://host:port/path")
+    prefix = parse_prefix(text, parts.path)
     has_port = not parts.netloc.endswith("]") and ":" in parts.netloc
     netloc = parts.netloc if has_port else f"{parts.netloc}:{443 if parts.scheme == 'https' else 80}"
     try:
-        return f"{parts.scheme}://{parse_address(netloc).dialable}"
+        return f"{parts.scheme}://{parse_address(netloc).dialable}{prefix}"
     except BadAddress as error:
         if "[" not in netloc:
             raise
@@ -96,6 +97,8 @@ class EndpointList:
         self.urls = tuple(dict.fromkeys(parse_endpoint(text) for text in named if not isinstance(text, str) or text.strip()))
         if not self.urls:
             raise BadAddress("no endpoint given: write http://host:port, and separate several with commas")
+        #: An application or a proxy serves the API. Nodes only know the addresses of their own ports, which would bypass it.
+        self._is_mounted = any(urlsplit(url).path for url in self.urls)
         self._seconds = seconds
         self._current = int(chance * len(self.urls))
         self.leader: str | None = None
@@ -114,7 +117,7 @@ class EndpointList:
     @property
     def follows_leader(self) -> bool:
         """Whether nodes should redirect requests to the leader instead of forwarding them."""
-        return self._seconds() >= self._distrusted_until
+        return not self._is_mounted and self._seconds() >= self._distrusted_until
 
     def is_downgrade(self, url: str) -> bool:
         """Return whether this node has no TLS although all configured endpoints have it."""
@@ -150,7 +153,7 @@ class EndpointList:
         If there is no address, or none that the client can use, the nodes forward requests for a while.
         """
         try:
-            leader = parse_endpoint(location) if location else None
+            leader = parse_endpoint(location) if location and not self._is_mounted else None
         except BadAddress:
             leader = None
         if leader is not None and (until := self._unresponsive_until.get(leader, 0.0)) > self._seconds():

@@ -22,6 +22,8 @@ _HOST_NAME = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?(\.[A-Za
 _ZONE = re.compile(r"[A-Za-z0-9_.-]{1,32}")
 _DOTTED_DIGITS = re.compile(r"[0-9.]+")
 _DIGITS = re.compile(r"[0-9]{1,9}")
+#: One segment of a path (RFC 3986, Section 3.3), but not `.` or `..`, which some HTTP clients would remove.
+_SEGMENT = re.compile(r"(?!\.\.?$)([A-Za-z0-9_.~!$&'()*+;=:-]|%[0-9A-Fa-f]{2})+")
 _FORMS = "use host:port, :port or [v6]:port"
 _SHOWN_CHARACTERS_COUNT = 100
 
@@ -51,6 +53,16 @@ class HttpsAddress(Address, frozen=True):
 
     def __str__(self) -> str:
         return f"https://{Address.__str__(self)}"
+
+
+class MountedAddress(Address, frozen=True):
+    """The address of an HTTP API that is served below a path, by an application or a proxy."""
+
+    scheme: str
+    path: str
+
+    def __str__(self) -> str:
+        return f"{self.scheme}://{Address.__str__(self)}{self.path}"
 
 
 class Endpoint(msgspec.Struct, frozen=True):
@@ -103,7 +115,7 @@ def parse_listening(text: str) -> Address | Endpoint:
 
 
 def parse_target(text: str, is_https: bool = False) -> Address:
-    """Parse the address of an HTTP server: host:port, http://host:port or https://host:port.
+    """Parse the address of an HTTP server: host:port, http://host:port or https://host:port, and optionally a path.
 
     An empty host means localhost. `is_https` selects HTTPS for an address without a scheme. Raises BadAddress.
     """
@@ -111,10 +123,23 @@ def parse_target(text: str, is_https: bool = False) -> Address:
     scheme, separator, rest = text.partition("://")
     if separator and scheme not in ("http", "https"):
         raise _bad(text, f"{_FORMS}, or https://host:port")
-    if separator and "/" in rest:
-        raise _bad(text, "omit the path: https://host:port")
-    address = parse_address(rest if separator else text).dialable
-    return HttpsAddress(address.host, address.port) if (scheme == "https" if separator else is_https) else address
+    place, slash, path = (rest if separator else text).partition("/")
+    address, prefix = parse_address(place).dialable, parse_prefix(text, slash + path)
+    is_https = scheme == "https" if separator else is_https
+    if prefix:
+        return MountedAddress(address.host, address.port, "https" if is_https else "http", prefix)
+    return HttpsAddress(address.host, address.port) if is_https else address
+
+
+def parse_prefix(text: str, path: str) -> str:
+    """Return the path of the address `text`, below which the HTTP API is served, without a final slash. Raises BadAddress."""
+    prefix = path.removesuffix("/")
+    if not all(map(_SEGMENT.fullmatch, prefix.split("/")[1:])):
+        raise _bad(text, "write the path like /store, without a query, and percent-encode special characters")
+    for route in ("/v1/kv", "/key"):
+        if prefix.endswith(route):  # The rest of each request would be taken for a key.
+            raise _bad(text, f"omit {route}, which is a part of the API")
+    return prefix
 
 
 def parse_advertised(text: str) -> Address:

@@ -13,7 +13,7 @@ from hraft.errors import BadAddress
 from tests.fuzz.target import Target, same
 from tests.fuzz.values import value_of
 
-_ENDPOINTS = ("http://127.0.0.1:11000", "https://h", "h:1", ":11000", "[::1]:1", "http://[fe80::1%25e]:1/", "a:1, http://b:2")
+_ENDPOINTS = ("http://127.0.0.1:11000", "https://h/a", "h:1", ":11000", "[::1]:1", "http://[fe80::1%25e]:1/", "a:1, http://b:2")
 
 
 def _endpoints(data: bytes) -> None:

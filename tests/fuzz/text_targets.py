@@ -28,6 +28,7 @@ _ADDRESSES = (
         "tcp:host=a:port=80:timeout=3",
         "TCP:1",
         "http://h:1/",
+        "h:1/a%20b/c",
     ),
 )
 _COMMAND_LINES = (

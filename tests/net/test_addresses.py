@@ -103,10 +103,20 @@ class EndpointStringTests(TestCase):
         for target, is_https in (("https://a:1", False), ("a:1", True)):
             found = parse_target(target, is_https)
             self.assertEqual((HttpsAddress("a", 1), "https://a:1"), (found, str(found)))
-        with self.assertRaisesRegex(BadAddress, "omit the path: https://host:port"):
-            parse_target("https://localhost:11000/")
         with self.assertRaisesRegex(BadAddress, "https://host:port"):
             parse_target("ftp://localhost:11000")
+
+    def test_targets_with_a_path(self) -> None:
+        """An application or a proxy serves the API there."""
+        for target, is_https, url in (
+            ("https://a:1/", False, "https://a:1"),
+            ("a:1/store/", False, "http://a:1/store"),
+            ("[::1]:1/my%20apps/v1", True, "https://[::1]:1/my%20apps/v1"),
+            ("http://:1/store", True, "http://localhost:1/store"),
+        ):
+            self.assertEqual(url, str(parse_target(target, is_https)))
+        for path in ("//", "/a//b", "/a/..", "/./a", "/a b", "/a%2", "/\u00e4", "/a?b", "/a#b", "/a\r\n", "/key", "/a/v1/kv/"):
+            self.assertRaises(BadAddress, parse_target, f"a:1{path}")
 
     def test_https_is_part_of_the_advertised_address(self) -> None:
         """Old nodes say host:port, and mean HTTP."""

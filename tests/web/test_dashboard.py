@@ -63,9 +63,14 @@ class FileTests(WireTestCase):
             text = self.ask(path.decode())[2].decode().replace("http://www.w3.org/2000/svg", "")
             self.assertEqual([], re.findall(r"https?://[^$]", text), path)
             self.assertEqual([], UNSAFE.findall(text), path)
-            named = re.findall(r"""(?:src|href)="(/dashboard/[^"]+)"|from '\./([^']+)'""", text)
-            for absolute, relative in named:
-                self.assertIn((absolute or f"/dashboard/{relative}").encode(), FILES)
+            named = re.findall(r"""(?:src|href)="dashboard/([^"]+)"|from '\./([^']+)'""", text)
+            for linked, imported in named:
+                self.assertIn(f"/dashboard/{linked or imported}".encode(), FILES)
+
+    def test_all_links_are_relative(self) -> None:
+        """An application or a proxy may serve the page below a path."""
+        for path in FILES:
+            self.assertEqual([], re.findall(r"""["'`]/\w[^"'`]*|url\(/""", self.ask(path.decode())[2].decode()), path)
 
     def test_cached_files_are_not_sent_again(self) -> None:
         """By its ETag, also where it names several; another one's is another file."""

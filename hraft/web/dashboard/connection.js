@@ -16,7 +16,7 @@ export class Connection {
   open() {
     this.source?.close();
     this.openedAt = Date.now();
-    const source = (this.source = new EventSource('/v1/events'));
+    const source = (this.source = new EventSource('v1/events'));
     for (const kind of ['figures', 'happenings']) {
       source.addEventListener(kind, (event) => {
         if (source !== this.source) return;
@@ -39,7 +39,7 @@ export class Connection {
   // EventSource does not report why it was refused, so send an ordinary request to find out.
   async findReason() {
     try {
-      const response = await fetch('/v1/status', { cache: 'no-store' });
+      const response = await fetch('v1/status', { cache: 'no-store' });
       if (response.ok) return;
       const problem = await response.json().catch(() => ({}));
       if (problem.code === 'joining') {

@@ -46,7 +46,7 @@ export class Keys {
     byId('next-page').addEventListener('click', () => this.load(this.next, true));
     // The field is empty below a folder that it cannot contain.
     byId('new-key').addEventListener('click', () => open(null, byId('prefix').value || isTypable(this.name) ? { key: byId('prefix').value } : this.name));
-    const endpoint = location.protocol === 'https:' ? location.origin : location.host;
+    const endpoint = (location.protocol === 'https:' ? location.origin : location.host) + location.pathname.slice(0, -1);
     byId('command').textContent = `hraft --endpoints ${endpoint} put greeting hello`;
   }
 
@@ -82,7 +82,7 @@ export class Keys {
     let page;
     this.isLoading = true;
     try {
-      page = await ask(`/v1/browse?prefix=${this.prefix}${after ? `&after=${inQuery(after)}` : ''}${this.level}`);
+      page = await ask(`v1/browse?prefix=${this.prefix}${after ? `&after=${inQuery(after)}` : ''}${this.level}`);
     } catch (error) {
       if (turn !== this.asked) return;
       if (error.status !== 403) this.seen = null; // Try again with the next figures.

@@ -50,7 +50,7 @@ export class Locks {
     // Users without access to all keys see the locks below their prefixes.
     const rules = this.rights.user.keys?.map(({ prefix, prefix_base64 }) => ({ key: prefix, key_base64: prefix_base64 })) ?? [{ key: '' }];
     try {
-      const pages = await Promise.all(rules.map((rule) => ask(`/v1/locks?limit=${COUNT}&prefix=${inQuery(rule)}${level}`)));
+      const pages = await Promise.all(rules.map((rule) => ask(`v1/locks?limit=${COUNT}&prefix=${inQuery(rule)}${level}`)));
       const [locks, count] = [pages.flatMap((page) => page.locks), pages.reduce((sum, page) => sum + page.count, 0)];
       this.lockRows = show('lock-list', this.lockRows, locks, (lock) => `${inQuery(lock)} ${lock.fence}`, () => this.lockRow());
       say(byId('locks-note'), count > locks.length ? `The first ${number(locks.length)} of ${number(count)}` : count ? '' : 'No client holds a lock.');
@@ -64,7 +64,7 @@ export class Locks {
     byId('leases').hidden = !isAllowed;
     if (!isAllowed) return;
     try {
-      const { leases, next } = await ask(`/v1/leases?limit=${COUNT}${level}`);
+      const { leases, next } = await ask(`v1/leases?limit=${COUNT}${level}`);
       this.leaseRows = show('lease-list', this.leaseRows, leases, ({ id }) => id, () => leaseRow());
       say(byId('leases-note'), next ? `The first ${number(leases.length)}` : leases.length ? '' : 'There are no leases.');
     } catch (error) {
@@ -108,7 +108,7 @@ export class Locks {
     disarm(button);
     const name = { key: lock.key, key_base64: lock.key_base64 };
     try {
-      const answer = await ask('/v1/txn', { compare: [{ ...name, target: 'create_revision', op: '=', create_revision: lock.fence }], then: [{ delete: name }] });
+      const answer = await ask('v1/txn', { compare: [{ ...name, target: 'create_revision', op: '=', create_revision: lock.fence }], then: [{ delete: name }] });
       announce(answer.succeeded ? 'The lock was taken away.' : 'The lock has another holder already.');
       await this.load();
     } catch (error) {
@@ -144,7 +144,7 @@ function leaseRow() {
   button.addEventListener('click', async () => {
     isOpen = true;
     try {
-      const lease = await ask(`/v1/leases/${id}`);
+      const lease = await ask(`v1/leases/${id}`);
       const names = lease.keys.map((key) => shownKey(typeof key === 'string' ? { key } : { key_base64: key.base64 }));
       say(ttl, `${duration(lease.ttl * 1000)}, ${duration(lease.remaining * 1000)} remaining`);
       keys.replaceChildren(...names.map((name) => make('div', { className: 'mono', textContent: name })));

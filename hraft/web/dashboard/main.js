@@ -25,7 +25,7 @@ function showState([kind, words]) {
   line.className = kind;
   say(line, `${SIGNS[kind]} ${words}`);
   document.title = `${words} · ${nodeName} · hraft`;
-  const icon = `/dashboard/${ICONS[kind] ?? 'icon.svg'}`;
+  const icon = `dashboard/${ICONS[kind] ?? 'icon.svg'}`;
   if (byId('favicon').getAttribute('href') !== icon) byId('favicon').href = icon;
   announce(words);
 }

@@ -10,7 +10,7 @@ export class Rights {
   }
 
   async load() {
-    this.user = await ask('/v1/user').catch(() => this.user);
+    this.user = await ask('v1/user').catch(() => this.user);
   }
 
   // Whether the user may write any key.

@@ -40,7 +40,7 @@ export class Values {
   async read(level) {
     try {
       // The range that contains only this key.
-      const page = await ask(`/v1/kv?start=${inQuery(this.name)}&end=${inQuery(this.name)}%00${level}`);
+      const page = await ask(`v1/kv?start=${inQuery(this.name)}&end=${inQuery(this.name)}%00${level}`);
       if (page.kvs.length) this.show(page.kvs[0]);
       else this.isGone();
     } catch (error) {
@@ -113,7 +113,7 @@ export class Values {
     this.disarm();
     this.problem('');
     try {
-      const answer = await ask('/v1/txn', { compare, then: [operation], else: [{ get: name }] });
+      const answer = await ask('v1/txn', { compare, then: [operation], else: [{ get: name }] });
       if (!answer.succeeded) {
         this.conflict(answer.results[0].get.kvs[0] ?? null);
         return;
