@@ -132,10 +132,12 @@ class StatusExchange:
         """
         now, alarms = self._clock.seconds(), self._alarms
         self._report_lost_data(now)
-        if self._node.role is not Role.LEADER and (self._has_reported or alarms.active):
+        # Each leader gets one report in any case: it may list an alarm that has ended with a restart of this node.
+        is_listed = self._has_reported or self._members_term != self._node.current_term
+        if self._node.role is not Role.LEADER and (is_listed or alarms.active):
             own = _reports(alarms.own)
             is_news = (self._node.current_term, tuple(own)) != self._last_sent
-            if (self._has_reported or own or alarms.of_others) and (is_news or now >= self._due_seconds):
+            if (is_listed or own or alarms.of_others) and (is_news or now >= self._due_seconds):
                 self._has_reported = self._has_reported or bool(own)
                 self.request()
         alarms.forget(self._node.configuration.members, REPORT_SECONDS)

@@ -134,7 +134,7 @@ class Client:
         self._leases = workload.leases
         self._random: Random = world.stream(f"client/{name}")
         self._keys = [b"k%d" % number for number in range(world.shape.keys_count)]
-        self._commands = RandomCommands(self._random, (*self._keys, *_OTHER_KEYS))
+        self._commands = RandomCommands(self._random, (*self._keys, *_OTHER_KEYS), level=0)
         #: The node that served it last.
         self._preferred: str | None = None
         self._commands_count = 0
@@ -181,7 +181,7 @@ class Client:
         self._timeout = self._world.clock.schedule(timeout_seconds, None, self._timed_out)
         self._commands_count += 1
         name = f"{self.name}-{self._commands_count}"
-        self._commands.level = node.service.feature_level
+        self._commands.level = max(self._commands.level, node.service.feature_level)
         is_opening = self._uses_session and self._session is None
         command = OpenSession() if is_opening else self._draw(name.encode())
         if command is not None:

@@ -65,6 +65,17 @@ def test_a_minority_of_full_disks_does_not_stop_writes(full):
     assert errors_of(cluster) == ACCEPTED
 
 
+def test_the_report_of_a_full_disk_ends_with_a_restart():
+    """An operator stops the node to enlarge its disk. The new process has never raised the alarm."""
+    cluster = Disks(2)
+    cluster.fill("node1")
+    cluster.members["node1"].crash()
+    cluster.full.clear()
+    cluster.members["node1"].start()
+    cluster.run(0.5)
+    assert errors_of(cluster) == ACCEPTED
+
+
 def test_a_full_leader_stays_if_no_other_could_accept_writes():
     """The other may be of an earlier release, which would fill the disks of the majority."""
     cluster = Disks()

@@ -220,7 +220,7 @@ class MemberStatusTests(TestCase):
             member.crash()
             member.start(precautions=precautions(partial(self.disk_use, node_id)))
         self.cluster.elect()
-        self.cluster.settle()
+        self.cluster.run(VIEW_FRESH_SECONDS + 1.0)  # The response to the first report is no longer used.
         self.addCleanup(self.cluster.stop)
         self.leader = self.cluster.the_leader().service
 
