@@ -227,14 +227,14 @@ def test_o22_a_leader_is_killed(cluster: Cluster, browser: Any) -> None:
     at_other.wait_for("#unreachable", f"Unreachable: {leader.node_id}")
     at_other.wait_for("#events", "became the leader in term")
     assert at_other.page.title().startswith("Degraded")
-    assert at_other.page.get_attribute("#favicon", "href") == "/dashboard/icon-warning.svg"
+    assert at_other.page.get_attribute("#favicon", "href") == "dashboard/icon-warning.svg"
     at_other.picture("degraded")
     third.kill()
     # Also while the last leader is still known.
     at_other.wait_for("#members-line", "1 of 3 members online, no quorum")
     assert "No leader: writes unavailable" in at_other.text("#state")
     at_other.wait_for("#unreachable", third.node_id)
-    assert at_other.page.get_attribute("#favicon", "href") == "/dashboard/icon-bad.svg"
+    assert at_other.page.get_attribute("#favicon", "href") == "dashboard/icon-bad.svg"
     at_other.picture("no-quorum")
     open_key(at_other, "colour")
     at_other.wait_for_value("#value-text", "red")
