@@ -15,6 +15,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable, Hashable, Mapping
 from hashlib import blake2b
 from ipaddress import IPv6Address, ip_address
+from math import ceil
 from threading import Lock
 from typing import Any, Final, TypeAlias, TypeVar
 
@@ -40,6 +41,9 @@ LOGINS_WAITING_PER_CLIENT_COUNT = 8
 #: and for one address. A login that is cached as valid never waits.
 FAILED_LOGINS_OF_USER_COUNT, FAILED_LOGIN_OF_USER_SECONDS = 10, 6.0
 FAILED_LOGINS_OF_ADDRESS_COUNT, FAILED_LOGIN_OF_ADDRESS_SECONDS = 50, 2.0
+#: How long a wrong password moves its address back in the queue. Much longer than the above: in a flood from many addresses, each
+#: of them has its turn only now and then, and must not look clean by that time.
+WRONG_PASSWORD_SECONDS = 600.0
 #: How often a failed login of an address is logged at most.
 FAILED_LOGIN_LOG_SECONDS = 60.0
 #: Addresses, and users at addresses, whose failures are counted. When there are more, the oldest is forgotten.
@@ -88,6 +92,7 @@ class FailedLogins:
         self._seconds = seconds
         self._of_users = _Counts(FAILED_LOGINS_OF_USER_COUNT, FAILED_LOGIN_OF_USER_SECONDS)
         self._of_addresses = _Counts(FAILED_LOGINS_OF_ADDRESS_COUNT, FAILED_LOGIN_OF_ADDRESS_SECONDS)
+        self._wrong = _Counts(1, WRONG_PASSWORD_SECONDS)
         self._logged = _Counts(1, FAILED_LOGIN_LOG_SECONDS)
 
     def wait_seconds(self, address: str, user: str | None) -> float:
@@ -96,8 +101,12 @@ class FailedLogins:
         return max(self._of_users.wait_seconds((network, user), now), self._of_addresses.wait_seconds(network, now))
 
     def failures_count(self, address: str) -> int:
-        """Return the recent failed logins of an address, including those that are still being checked."""
-        return round(self._of_addresses.count(_network(address), self._seconds()))
+        """Return the logins of an address that have turned out to be wrong, and are not forgiven yet."""
+        return ceil(self._wrong.count(_network(address), self._seconds()))
+
+    def was_wrong(self, address: str) -> None:
+        """Count a login for `failures_count`."""
+        self._wrong.add(_network(address), self._seconds())
 
     def is_to_be_logged(self, address: str) -> bool:
         """Whether no failure of this address was logged recently. The caller logs it."""
@@ -364,13 +373,14 @@ class Logins:
         failed, failures_count = self._failed_tokens, 0
         if name is not None:
             failed = self._failed
-            failures_count = max(0, failed.failures_count(address) - self._waiting[address])
+            failures_count = failed.failures_count(address)
             has_room = self._passwords.has_room(failures_count)
             if not has_room or self._waiting[address] >= LOGINS_WAITING_PER_CLIENT_COUNT:
                 raise LoginsBusy("too many passwords are waiting to be checked; try again")
             seconds = failed.wait_seconds(address, name)
             if seconds > 0:
-                raise TooManyLogins("too many failed logins from this address; wait before you try again", seconds)
+                limit = f"the limit is {FAILED_LOGINS_OF_USER_COUNT} for one user, and {FAILED_LOGINS_OF_ADDRESS_COUNT} in total"
+                raise TooManyLogins(f"too many failed logins from this address ({limit}); wait before you try again", seconds)
         failed.begun(address, name)
         self._waiting[address] += 1
         self._under_way[digest] = [waiting]
@@ -389,6 +399,7 @@ class Logins:
             _log.failure("could not check a login")
             raise LoginsBusy("this node cannot check passwords at the moment") from error
         if user is None:
+            failed.was_wrong(address)
             if failed.is_to_be_logged(address):
                 # Do not log an unknown user name: it may be a password in the wrong field.
                 _log.warn("failed login from {address}", address=address, user=name if name in self._users else None)

@@ -20,7 +20,7 @@ from typing import Annotated, Any, Final, TypeAlias, TypeVar, Union, cast, get_a
 import msgspec
 from msgspec import Struct, field
 
-from hraft.http.turns import Steps
+from hraft.http.turns import Steps, in_turn
 from hraft.kv.json_input import check_names, object_of
 from hraft.web.bodies import STEP_BYTES, STEP_RECORDS_COUNT
 
@@ -662,6 +662,8 @@ def _append_list(body: bytearray, values: list[Any], write: Callable[[Any], Any]
             size_bytes += len(value.value) if isinstance(value, KeyValue) else 0
             if not is_last and end - begin < STEP_RECORDS_COUNT and size_bytes < STEP_BYTES:
                 continue
+            if size_bytes >= STEP_BYTES:
+                yield from in_turn()
             body += _encode(write(values[begin:end]))[1:-1]
         values[begin:end] = [None] * (end - begin)
         begin, size_bytes = end, 0

@@ -16,7 +16,7 @@ import msgspec
 from msgspec import Struct
 
 from hraft.etcd.messages import KeyValue, RangeResponse, ResponseTooLarge
-from hraft.http.turns import Steps
+from hraft.http.turns import Steps, in_turn
 from hraft.web.bodies import STEP_BYTES, STEP_RECORDS_COUNT
 
 _NUMBERS: Final = {("Compare", "range_end"): 64, ("WatchResponse", "events"): 11}
@@ -124,6 +124,8 @@ def encode_large(message: Struct, limit_bytes: int) -> Steps[bytes]:
     body, size_bytes = bytearray(encode(message)), 0  # The order of fields does not matter.
     for number, kv in enumerate(kvs):
         kvs[number] = None  # type: ignore[call-overload]  # To free all of them at the end would take too long.
+        if len(kv.value) >= STEP_BYTES:
+            yield from in_turn()
         data = key_value(kv)
         body += b"\x12%b%b" % (varint(len(data)), data)
         size_bytes += len(data)

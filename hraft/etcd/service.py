@@ -111,7 +111,7 @@ from hraft.node.health import (
 from hraft.peers.interface import MemberChange
 from hraft.web.bodies import STEP_RECORDS_COUNT
 from hraft.web.permissions import ADMIN, ALL_KEYS, BEFORE_LOGIN, READER, WRITER, Keys, OfLease, Permission, touches_of
-from hraft.web.plans import LINEARIZABLE, LOCAL, Call, Plan, Read, Write
+from hraft.web.plans import LINEARIZABLE, LOCAL, Call, Plan, Read, Then, Write
 from hraft.web.store.leases import LeaseClock
 
 #: The version that clients see. They choose the path and the form of requests by it.
@@ -167,6 +167,16 @@ _REFUSALS: Final = {
     "compacted": (OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted"),
     "bad_revision": (OUT_OF_RANGE, "etcdserver: mvcc: required revision is a future revision"),
 }
+_READS_TOO_MUCH: Final = (
+    EXHAUSTED,
+    f"etcdserver: it would compare and read more than {limits.TRANSACTION_KEYS_COUNT} keys or {limits.TRANSACTION_BYTES} bytes; "
+    "read less, or in parts",
+)
+#: Limits that etcd does not have, by the code of their error. Clients get the text of hraft, which names the limit.
+_LIMITS: Final = {
+    "too_many_watchers": EXHAUSTED,
+    **dict.fromkeys(("too_many_logins", "logins_busy", "memory_full", "outcome_unknown", "too_slow"), UNAVAILABLE),
+}
 #: Errors that do not depend on etcd, such as a missing permission, by their HTTP status.
 _PROBLEMS: Final = {
     401: (UNAUTHENTICATED, "etcdserver: invalid auth token"),
@@ -198,6 +208,10 @@ def error_of(error: BaseException) -> EtcdError | None:
         return EtcdError(INVALID, f"etcdserver: {error}")
     if isinstance(error, errors.LoginMissing):
         return EtcdError(INVALID, "etcdserver: user name is empty")
+    if isinstance(error, Problem) and error.members["code"] in _LIMITS:
+        return EtcdError(_LIMITS[str(error.members["code"])], f"etcdserver: {error.detail}")
+    if isinstance(error, errors.RequestFailed) and error.code in _LIMITS:
+        return EtcdError(_LIMITS[error.code], f"etcdserver: {error}")
     if isinstance(error, Problem | errors.LoginNeeded):
         return EtcdError(*_PROBLEMS.get(error.status, (UNAVAILABLE, "etcdserver: no leader")))
     if isinstance(error, errors.HraftError):
@@ -275,18 +289,13 @@ class EtcdService:
 
     def txn(self, message: TxnRequest, request: Request) -> Plan[TxnResponse]:
         """Execute a transaction."""
-        transaction, past_reads = transaction_of(message), list(_past_reads(message))
+        transaction = transaction_of(message)
 
         def write(transaction: Transaction, past: _Past) -> Plan[TxnResponse]:
             return Write(transaction, lambda result: self._transacted(message, cast(Transacted, result), past))
 
-        def read(store: KeyValueStore) -> Plan[TxnResponse]:
-            past, unavailable = {}, {}
-            for each in past_reads:
-                try:
-                    past[id(each)] = _found(store, each)
-                except EtcdError as error:
-                    unavailable[id(each)] = error.code, str(error)
+        def write_with(reads: _PastReads) -> Plan[TxnResponse]:
+            past, unavailable = reads.found, reads.unavailable
             if not unavailable:
                 return write(transaction, past)
             # An error only if that branch is executed, as in etcd.
@@ -297,8 +306,10 @@ class EtcdService:
                 raise EtcdError(*next(iter(unavailable.values()))) from None
             return write(checked, past)
 
+        if not _has_past_reads(message):
+            return write(transaction, {})
         # Before the transaction, so that an error means that nothing was done. The past does not change.
-        return Read(tuple(touches_of(transaction)), read) if past_reads else write(transaction, {})
+        return Then(Read(tuple(touches_of(transaction)), lambda store: _PastReads(store).of(message)), write_with)
 
     def _transacted(self, message: TxnRequest, transacted: Transacted, past: _Past) -> Steps[TxnResponse]:
         responses = yield from _responses(message, transacted, _Revisions(transacted), past)
@@ -785,19 +796,70 @@ def _responses(
     return responses
 
 
-def _past_reads(request: TxnRequest) -> Iterator[RangeRequest]:
-    """Return the reads of earlier revisions. The store does not execute them, since their results cannot change."""
-    for operation in (*request.success, *request.failure):
-        if operation.request_txn is not None:
-            yield from _past_reads(operation.request_txn)
-        elif operation.request_range is not None and operation.request_range.revision > 0:
-            yield operation.request_range
+def _has_past_reads(request: TxnRequest) -> bool:
+    """Return whether a transaction reads earlier revisions."""
+    return any(
+        (each.request_range is not None and each.request_range.revision > 0)
+        or (each.request_txn is not None and _has_past_reads(each.request_txn))
+        for each in (*request.success, *request.failure)
+    )
+
+
+class _PastReads:
+    """The reads of earlier revisions in a transaction. The store does not execute them, since their results cannot change.
+
+    They have the limits that the store has for its own reads.
+    """
+
+    def __init__(self, store: KeyValueStore) -> None:
+        self._store = store
+        #: The keys, or the code and the text of the error, by the id() of the RangeRequest.
+        self.found: dict[int, _Found] = {}
+        self.unavailable: dict[int, tuple[int, str]] = {}
+        #: What the present branch has read so far.
+        self._keys_count = self._size_bytes = 0
+
+    def of(self, request: TxnRequest) -> Steps[_PastReads]:
+        """Read for both branches. Only one of them is executed, so the larger one counts."""
+        before = most = self._keys_count, self._size_bytes
+        for branch in (request.success, request.failure):
+            self._keys_count, self._size_bytes = before
+            for operation in branch:
+                wanted = operation.request_range
+                if operation.request_txn is not None:
+                    yield from self.of(operation.request_txn)
+                elif wanted is not None and wanted.revision > 0:
+                    try:
+                        self.found[id(wanted)] = yield from self._read(wanted)
+                    except EtcdError as error:
+                        self.unavailable[id(wanted)] = error.code, str(error)
+                        break  # This branch fails if it is executed.
+                    yield
+            else:
+                most = max(most[0], self._keys_count), max(most[1], self._size_bytes)
+        self._keys_count, self._size_bytes = most
+        return self
+
+    def _read(self, request: RangeRequest) -> Steps[_Found]:
+        needed_count = 0 if request.count_only else request.limit if request.limit > 0 and _is_plain(request) else sys.maxsize
+        needs_values = not request.keys_only or request.sort_target is SortTarget.VALUE
+        pairs, count = [], 0
+        for count, (key, record) in enumerate(_found(self._store, request)[0], 1):
+            if count <= needed_count:
+                pairs.append((key, record))
+                self._keys_count += 1
+                self._size_bytes += len(key) + (len(record.value) if needs_values else 0)
+                if self._keys_count > limits.TRANSACTION_KEYS_COUNT or self._size_bytes > limits.TRANSACTION_BYTES:
+                    raise EtcdError(*_READS_TOO_MUCH)
+            if count % STEP_RECORDS_COUNT == 0:
+                yield
+        return iter(pairs), count
 
 
 #: Ids of leases that never exist. The store rejects a transaction with such a lease, but only if it executes that branch.
 _NO_LEASE: Final = 2**63 - 1
-#: Those that stand for reads of unavailable revisions, by the code and the text of the error.
-_UNAVAILABLE: Final = {_REFUSALS["compacted"]: 2**63 - 2, _REFUSALS["bad_revision"]: 2**63 - 3}
+#: Those that stand for reads of earlier revisions that fail, by the code and the text of the error.
+_UNAVAILABLE: Final = {_REFUSALS["compacted"]: 2**63 - 2, _REFUSALS["bad_revision"]: 2**63 - 3, _READS_TOO_MUCH: 2**63 - 4}
 
 
 def _without(unavailable: Mapping[int, tuple[int, str]], request: TxnRequest, transaction: Transaction) -> Transaction:

@@ -23,7 +23,7 @@ from typing import Any, Protocol, TypeAlias
 
 from twisted.internet import protocol
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall, IPushProducer, IReactorTime, ITCPTransport
+from twisted.internet.interfaces import IDelayedCall, IHalfCloseableProtocol, IPushProducer, IReactorTime, ITCPTransport
 from twisted.internet.protocol import connectionDone
 from twisted.python.failure import Failure
 from twisted.web.http import datetimeToString
@@ -34,7 +34,7 @@ from hraft import limits
 from hraft.http.http2 import PREFACE, Application, Http2Connection
 from hraft.http.memory import UNCOUNTED_BYTES, MemoryBudget
 from hraft.http.messages import CLOSE, CLUSTER, Request, Response, address_of, chunk, encode_response
-from hraft.http.problems import NOT_DONE, Problem, stopping
+from hraft.http.problems import Problem, stopping, too_slow
 from hraft.http.request_parser import RequestParser
 from hraft.http.resource import ApiResource
 from hraft.http.streams import StreamedResponse, Streaming
@@ -70,7 +70,7 @@ class Answering(Protocol):
     #: The parts that must be stopped with the site.
     streaming: Sequence[Streaming]
 
-    def check_head(self, request: Request, body_bytes: int | None) -> Problem | Deferred[Problem | None] | None:
+    def check_head(self, request: Request, body_bytes: int) -> Problem | Deferred[Problem | None] | None:
         """Return why a request is refused before its body has arrived, or None."""
 
 
@@ -124,7 +124,7 @@ class State(Enum):
 IDLE, RECEIVING, ANSWERING, STREAMING, CLOSING = State
 
 
-@implementer(IPushProducer)
+@implementer(IPushProducer, IHalfCloseableProtocol)
 class HttpConnection(protocol.Protocol):
     """Answers the requests of one client. At most one timer runs, and it is rarely rescheduled."""
 
@@ -152,12 +152,16 @@ class HttpConnection(protocol.Protocol):
         self._waiting: Deferred[Response] | None = None
         #: The check of a request whose body has not arrived yet. It is asynchronous if a password has to be hashed.
         self._checking: Deferred[Problem | None] | None = None
+        #: The size of its body at the last check; None before the first one.
+        self._checked_bytes: int | None = None
         #: `_serve` is running. It continues with the next request, so `_answered` must not.
         self._is_serving = False
         #: Serves more pipelined requests, or sends more of a large response, after other clients have had their turn.
         self._later: DeferredCall | None = None
         #: Close the connection after the current response.
         self._is_last = False
+        #: The client will send no more. It may still read, or be gone.
+        self._is_half_closed = False
 
         # --- responses and back-pressure
         #: Responses to pipelined requests, sent with one write.
@@ -200,6 +204,22 @@ class HttpConnection(protocol.Protocol):
         self._memory.hold(self, 0)
         self._site.closed(self)
 
+    def readConnectionLost(self) -> None:
+        """Answer the requests that have arrived, and close.
+
+        A client that has disconnected looks the same, so a response without a known end does not continue.
+        """
+        self._is_half_closed = True
+        if self._successor is not None:
+            self._successor.readConnectionLost()
+        elif self._state in (STREAMING, CLOSING):
+            self._close()
+        else:
+            self._wait(self._clock.seconds())
+
+    def writeConnectionLost(self) -> None:
+        """Do nothing: the node never closes only its half."""
+
     def _stop(self) -> None:
         """End everything that happens for this client, and release the memory of its requests."""
         for call in (self._timer, self._later):
@@ -239,7 +259,14 @@ class HttpConnection(protocol.Protocol):
         """
         if self._state is CLOSING:
             return
-        self._end(problem.encoded())
+        request, response = self._requests.head(), problem.refusal()
+        if self._current_request is not None:
+            self._end(b"")  # See `turn`. The request may take effect, so the error would be wrong.
+        else:
+            if self._requests.size_bytes or self._requests.headers is not None:
+                self._api.resource.refused(request, response)
+            lines = b"Date: %b\r\nConnection: close\r\n" % datetimeToString()
+            self._end(encode_response(response, lines, request.method == b"HEAD"))
         self._site.refused(self)
         self._start_timer(REFUSED_LINGER_SECONDS, self._close)
 
@@ -280,9 +307,10 @@ class HttpConnection(protocol.Protocol):
     def turn(self) -> tuple[bool, float] | None:
         """Return whether the client ever sent a request, and since when the node waits for the client.
 
-        None while the client waits for the node, or the connection is closing.
+        None while the client waits for the node, or the connection is closing. A client that may be gone does not count as
+        waiting, or those that have given up would fill a node without a leader.
         """
-        is_waiting = self._state in (IDLE, RECEIVING)
+        is_waiting = self._state in (IDLE, RECEIVING) or (self._is_half_closed and self._state is ANSWERING)
         return (self._has_asked, self._waiting_since_seconds) if is_waiting else None
 
     # --- requests and responses ------------------------------------------------------------------
@@ -292,13 +320,13 @@ class HttpConnection(protocol.Protocol):
             if self._successor is not None:
                 self._successor.dataReceived(data)
             return
+        self._requests.unread += data
         if not self._has_asked:
+            # With a `haproxy:` endpoint, the address is only known when the first data has arrived.
+            self._requests.peer = address_of(self.transport.getPeer())
             if self._refusal is not None:
                 self.refuse(self._refusal)
                 return
-            # With a `haproxy:` endpoint, the address is only known when the first data has arrived.
-            self._requests.peer = address_of(self.transport.getPeer())
-        self._requests.unread += data
         if not self._has_asked and self._requests.unread[:4] == PREFACE and self._api.http2 is not None:
             self._continue_with(Http2Connection(self._site, self._api.http2), bytes(self._requests.unread))
         elif self._current_request is not None or self._later is not None:
@@ -341,6 +369,7 @@ class HttpConnection(protocol.Protocol):
                     break
                 is_first = False
                 self._current_request = request
+                self._checked_bytes = None
                 self._state = ANSWERING
                 self._has_asked = True
                 if requests.is_last:
@@ -373,24 +402,29 @@ class HttpConnection(protocol.Protocol):
         requests = self._requests
         if requests.size_bytes > UNCOUNTED_BYTES and not self._count():
             raise self._memory.refusal()
-        request = requests.new_head()
-        if request is None:
+        if requests.headers is None or self._checking is not None:
             return
-        problem = self._api.check_head(request, requests.body_bytes)
+        checked_bytes = self._checked_bytes
+        # A chunked body is checked again when it has become large.
+        if checked_bytes is not None and not checked_bytes <= UNCOUNTED_BYTES < requests.body_bytes:
+            return
+        self._checked_bytes, is_first = requests.body_bytes, checked_bytes is None
+        problem = self._api.check_head(requests.head(), requests.body_bytes)
         if isinstance(problem, Deferred):
             self._checking = problem
-            problem.addCallback(self._head_checked)
+            problem.addCallback(self._head_checked, is_first)
         elif problem is not None:
             raise problem
-        else:
+        elif is_first:
             self._invite()
 
-    def _head_checked(self, problem: Problem | None) -> None:
+    def _head_checked(self, problem: Problem | None, is_first: bool) -> None:
         if self._checking is None:  # The check was synchronous, or the connection was closed meanwhile.
             return
         self._checking = None
         if problem is None:
-            self._invite()
+            if is_first:
+                self._invite()
             self._set_reading()
         else:
             self.refuse(problem)
@@ -448,6 +482,8 @@ class HttpConnection(protocol.Protocol):
         if self._is_full:
             self._streamed.pause()
         response.stream(self._streamed)
+        if self._is_half_closed and self._state is STREAMING:
+            self._close()
 
     def _send(self) -> None:
         unsent, self._unsent = self._unsent, b""
@@ -461,6 +497,8 @@ class HttpConnection(protocol.Protocol):
             if not self._rest or self._is_full:
                 return
             portion, self._rest = self._rest[:ANSWER_PORTION_BYTES], self._rest[ANSWER_PORTION_BYTES:]
+            if not self._rest:
+                self._rest = memoryview(b"")  # An empty slice would keep the response alive.
             send(self.transport, bytes(portion))
         if self._rest and not self._is_full:
             self._later = self._scheduler.later(self._continue_sending)
@@ -472,7 +510,9 @@ class HttpConnection(protocol.Protocol):
     def _count(self) -> bool:
         """Update the memory budget with the data held for this client. Return False if the budget is exhausted."""
         body_bytes = 0 if self._current_request is None else len(self._current_request.body)
-        size_bytes = self._requests.size_bytes + len(self._rest) + body_bytes
+        # The whole response stays in memory until its last part is written.
+        response_bytes = len(memoryview(self._rest.obj)) if self._rest else 0
+        size_bytes = self._requests.size_bytes + response_bytes + body_bytes
         return self._memory.hold(self, size_bytes if size_bytes > UNCOUNTED_BYTES else 0)
 
     # --- timeouts --------------------------------------------------------------------------------
@@ -487,6 +527,9 @@ class HttpConnection(protocol.Protocol):
         if self._current_request is not None or self._later is not None:
             if not was_receiving and self._state is not STREAMING:
                 self._state = ANSWERING  # A request in transit keeps its timeout, even on a busy node.
+            return
+        if self._is_half_closed and not self._is_full:
+            self._close()
             return
         is_receiving = is_receiving and not self._is_full
         if is_receiving and was_receiving:
@@ -504,7 +547,7 @@ class HttpConnection(protocol.Protocol):
         return limits.REQUEST_TIMEOUT_SECONDS if is_receiving else limits.IDLE_CONNECTION_TIMEOUT_SECONDS
 
     def _close_idle_connection(self) -> None:
-        """Close the connection if it was idle for too long, or with 408 if its request is still incomplete.
+        """Close an idle connection at its timeout, or with 408 if its request is still incomplete.
 
         The timer is not rescheduled for each request, so it can fire early.
         """
@@ -515,8 +558,7 @@ class HttpConnection(protocol.Protocol):
         if seconds_left > 0:
             self._timer = self._clock.callLater(seconds_left, self._close_idle_connection)
         elif self._state is RECEIVING:
-            detail = f"the request did not arrive completely within {limits.REQUEST_TIMEOUT_SECONDS:g} s"
-            self.refuse(Problem(408, "too_slow", detail, outcome=NOT_DONE))
+            self.refuse(too_slow())
         else:
             self._close()
 

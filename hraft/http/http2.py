@@ -37,7 +37,7 @@ from zope.interface import implementer
 from hraft import limits
 from hraft.http.memory import UNCOUNTED_BYTES, MemoryBudget
 from hraft.http.messages import address_of
-from hraft.http.problems import Problem
+from hraft.http.problems import Problem, too_slow
 from hraft.http.turns import Scheduler
 from hraft.net.sockets import lose_after, send
 from hraft.turn_share import SLICE_SECONDS, DeferredCall
@@ -81,6 +81,9 @@ class Receiver(Protocol):
 
     def ended(self) -> None:
         """The client will send no more in this stream."""
+
+    def refuse(self, problem: Problem) -> None:
+        """End the stream with trailers, because the request has met a limit."""
 
     def paused(self) -> None:
         """The client does not read fast enough."""
@@ -137,6 +140,12 @@ class Http2Stream:
         #: Its size, as long as the client must not send more instead.
         self.unacknowledged_bytes = 0
         self.is_reading = True
+        #: The size of the data that the receiver has taken and still works on.
+        self.taken_bytes = 0
+        #: What the memory budget has counted for this stream.
+        self.counted_bytes = 0
+        #: Set by the receiver when the client has the permission to send much.
+        self.is_admitted = False
         #: The client will send no more.
         self.is_half_closed = False
         #: What was not sent yet.
@@ -157,6 +166,8 @@ class Http2Stream:
             self._has_begun, self.response_headers = True, headers
         self.unsent += data
         self.trailers = trailers
+        if trailers is not None:
+            self.unread, self.taken_bytes = bytearray(), 0
         self._connection.wants_to_send(self)
 
     def set_reading(self, is_reading: bool) -> None:
@@ -165,11 +176,16 @@ class Http2Stream:
         if is_reading:
             self._connection.acknowledge(self)
 
+    @property
+    def unadmitted_bytes(self) -> int:
+        """Return the size of the unread data in all streams of the connection that are not admitted."""
+        return self._connection.unadmitted_bytes
+
     def close(self) -> None:
         """Forget the receiver, and tell it."""
         self.is_over = True
         receiver, self.receiver = self.receiver, None
-        self.unread, self.unsent = bytearray(), bytearray()
+        self.unread, self.unsent, self.taken_bytes = bytearray(), bytearray(), 0
         if receiver is not None:
             receiver.closed()
 
@@ -197,6 +213,8 @@ class Http2Connection(protocol.Protocol):
         )
         self._h2.decoder.max_header_list_size = HEADERS_BYTES
         self._streams: dict[int, Http2Stream] = {}
+        #: The sum of their `counted_bytes`.
+        self._counted_bytes = 0
         self._peer = ""
         self._has_asked = False
         #: When the connection was made, or its last stream has ended.
@@ -245,6 +263,10 @@ class Http2Connection(protocol.Protocol):
         self._stop()
         self._site.closed(self)
 
+    def readConnectionLost(self) -> None:
+        """Close: a client of HTTP/2 ends its streams, and not its half of the connection."""
+        self._close(None)
+
     def _stop(self) -> None:
         for call in (self._timer, self._later):
             if call is not None:
@@ -280,7 +302,7 @@ class Http2Connection(protocol.Protocol):
         self._close_if_finished()
 
     def refuse(self, problem: Problem) -> None:
-        """Make room for another client. This one connects again when it has a request."""
+        """Close an idle connection to make room for another client; no timeout does. This one connects again when it needs to."""
         if not self._is_closing:
             self._site.refused(self)
             self._close(ErrorCodes.NO_ERROR)
@@ -397,16 +419,16 @@ class Http2Connection(protocol.Protocol):
 
     def _take(self, number: int, stream: Http2Stream | None, event: DataReceived) -> None:
         size_bytes = event.flow_controlled_length or 0
-        if stream is None or stream.receiver is None:  # The client did not know yet that it is over.
+        if stream is None or stream.receiver is None or stream.trailers is not None:
+            # The client did not know yet that it is over.
             self._h2.acknowledge_received_data(size_bytes, number)
             return
         stream.unacknowledged_bytes += size_bytes
         if event.data:
             stream.unread += event.data
             stream.receiver.received()
-            if len(stream.unread) > UNCOUNTED_BYTES and not self._count():
-                self.reset(stream)
-                return
+            if not self._count(stream) and stream.receiver is not None:
+                stream.receiver.refuse(self._memory.refusal())
         elif event.stream_ended is None:
             self._count_idle_frame()
         if stream.is_reading:
@@ -435,13 +457,12 @@ class Http2Connection(protocol.Protocol):
 
     def wants_to_send(self, stream: Http2Stream) -> None:
         """Send what is new in a stream, together with the other responses of this turn."""
-        if len(stream.unsent) > PORTION_BYTES:
-            if not self._count():
-                self.reset(stream)
-                return
-            if not stream.is_full and stream.receiver is not None:
-                stream.is_full = True
-                stream.receiver.paused()
+        if not self._count(stream):
+            self.reset(stream)
+            return
+        if len(stream.unsent) > PORTION_BYTES and not stream.is_full and stream.receiver is not None:
+            stream.is_full = True
+            stream.receiver.paused()
         self._ready[stream] = None
         self._plan_send()
 
@@ -462,14 +483,13 @@ class Http2Connection(protocol.Protocol):
                 stream = next(iter(self._ready))
                 del self._ready[stream]
                 sent_bytes += self._send_portion(stream)
+                self._count(stream)
             send(self.transport, self._h2.data_to_send())
         if self._ready and not self._is_full and self._later is None:
             self._later = self._scheduler.later(self._parse)
         data = self._h2.data_to_send()
         if data:
             send(self.transport, data)
-        if self in self._memory.held:
-            self._count()
         self._close_if_finished()
 
     def _send_portion(self, stream: Http2Stream) -> int:
@@ -527,12 +547,24 @@ class Http2Connection(protocol.Protocol):
             self._h2.acknowledge_received_data(size_bytes, stream.number)
         self._idle_since_seconds = self._clock.seconds()
         stream.close()
+        self._count(stream)
         self._close_if_finished()
 
-    def _count(self) -> bool:
-        """Update the memory budget with the data held for this client. Return False if the budget is exhausted."""
-        size_bytes = sum(len(stream.unread) + len(stream.unsent) for stream in self._streams.values())
-        return self._memory.hold(self, size_bytes if size_bytes > UNCOUNTED_BYTES else 0)
+    def _count(self, stream: Http2Stream) -> bool:
+        """Update the memory budget with the data held for a stream. Return False if the budget is exhausted."""
+        size_bytes = len(stream.unread) + stream.taken_bytes + len(stream.unsent)
+        if size_bytes == stream.counted_bytes or self._is_closing:
+            return True
+        all_bytes = self._counted_bytes + size_bytes - stream.counted_bytes
+        if not self._memory.hold(self, all_bytes if all_bytes > UNCOUNTED_BYTES else 0):
+            return False
+        self._counted_bytes, stream.counted_bytes = all_bytes, size_bytes
+        return True
+
+    @property
+    def unadmitted_bytes(self) -> int:
+        """See `Http2Stream.unadmitted_bytes`."""
+        return sum(len(stream.unread) for stream in self._streams.values() if not stream.is_admitted)
 
     def _check_streams(self) -> None:
         """Reset streams whose client does not send the rest of a message, or does not read the response."""
@@ -544,7 +576,10 @@ class Http2Connection(protocol.Protocol):
             elif stream.waiting_since_seconds is None:
                 stream.waiting_since_seconds = now
             elif now - stream.waiting_since_seconds >= limits.REQUEST_TIMEOUT_SECONDS:
-                self.reset(stream)
+                if stream.unsent or stream.receiver is None:
+                    self.reset(stream)
+                else:
+                    stream.receiver.refuse(too_slow())
         if self._streams and not self._is_closing:
             self._timer = self._clock.callLater(CHECK_SECONDS, self._check_streams)
 

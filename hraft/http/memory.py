@@ -39,6 +39,10 @@ class MemoryBudget:
             self.held.pop(owner, None)
         return True
 
+    def has_room(self, size_bytes: int) -> bool:
+        """Return whether so much more can be held."""
+        return self.used_bytes + size_bytes <= self.limit_bytes
+
     def share(self, message: bytes) -> bool:
         """Add a reference to a message, which is counted once. Return False if that would exceed the limit."""
         count = self._shared.get(id(message), 0)

@@ -6,10 +6,9 @@ from collections.abc import Mapping
 from typing import Final
 
 import msgspec
-from twisted.web.http import datetimeToString
 
 from hraft import errors, limits
-from hraft.http.messages import CLUSTER, REASONS, Response, encode_response, header, headers_of
+from hraft.http.messages import CLUSTER, REASONS, Response, header, headers_of
 
 CONTENT_TYPE: Final = b"application/problem+json"
 
@@ -58,10 +57,6 @@ class Problem(Exception):
             self.members["error"] = ETCD_ERROR
         return self.response(method)
 
-    def encoded(self) -> bytes:
-        """Return an encoded HTTP response that closes the connection, for use before a request is complete."""
-        return encode_response(self.refusal(), b"Date: %b\r\nConnection: close\r\n" % datetimeToString())
-
 
 def retry_later(code: str, detail: str, **members: object) -> Problem:
     """Return a 503 error with a Retry-After header."""
@@ -74,12 +69,18 @@ def wrong_cluster(cluster: bytes) -> Problem:
     return Problem(421, "wrong_cluster", detail, {CLUSTER: cluster.decode()}, outcome=NOT_DONE)
 
 
-def too_large(said_bytes: int | None) -> Problem:
-    """Return the error for a body over the limit. `said_bytes` is its Content-Length, if any."""
-    said = "" if said_bytes is None else f", not {said_bytes}"
-    return Problem(
-        413, "body_too_large", f"the request body is limited to {limits.REQUEST_BODY_BYTES} bytes{said}", outcome=NOT_DONE
-    )
+def check_body_size(size_bytes: int, is_declared: bool = False) -> None:
+    """Raise Problem (413) for a body over the limit. `is_declared`: the size is its Content-Length, and not a lower bound."""
+    if size_bytes > limits.REQUEST_BODY_BYTES:
+        said = f", not {size_bytes}" if is_declared else ""
+        detail = f"the request body is limited to {limits.REQUEST_BODY_BYTES} bytes{said}"
+        raise Problem(413, "body_too_large", detail, outcome=NOT_DONE)
+
+
+def too_slow() -> Problem:
+    """Return the error for a request that is still incomplete at its timeout."""
+    detail = f"the request did not arrive completely within {limits.REQUEST_TIMEOUT_SECONDS:g} s"
+    return Problem(408, "too_slow", detail, outcome=NOT_DONE)
 
 
 def stopping() -> Problem:

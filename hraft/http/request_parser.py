@@ -8,9 +8,8 @@ from typing import Final
 import msgspec
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
-from hraft import limits
 from hraft.http.messages import CLUSTER, MEANINGFUL, Request
-from hraft.http.problems import NOT_DONE, Problem, too_large, wrong_cluster
+from hraft.http.problems import NOT_DONE, Problem, check_body_size, wrong_cluster
 
 #: Limits of the request line and the headers together, and of the number of headers.
 HEAD_BYTES: Final = 16 * 1024
@@ -32,6 +31,8 @@ _REQUEST_LINE: Final = re.compile(
 )
 #: What may become a request line.
 _BEGINNING: Final = re.compile(_METHOD + rb"(?: (?:[!-~\x80-\xff]+(?: [HTP/1.0]*\r?)?)?)?")
+#: The method and the beginning of the target of any request line, for the access log.
+_ANY_BEGINNING: Final = re.compile(rb"([\w-]{1,40}) ([^ ?\r\n]{0,1024})")
 #: llhttp only parses headers and chunks, whose meaning does not depend on the request line.
 _ANY_LINE: Final = b"POST / HTTP/1.1\r\n"
 _CHUNKED_HEAD: Final = _ANY_LINE + b"Transfer-Encoding: chunked\r\n\r\n"
@@ -80,7 +81,6 @@ class RequestParser:
         self._line_bytes = 0
         self.headers: _Headers | None = None
         self._head_bytes = 0
-        self._has_returned_head = False
         #: Parses headers that arrive in parts, or a chunked body. It refers to this object.
         self._parser: HttpRequestParser | None = None
         self._parsed_bytes = 0
@@ -113,23 +113,24 @@ class RequestParser:
         self.is_http_1_0 = minor_version == b"0"
         self.is_last = headers.is_last or self.is_http_1_0
         self._line = self.headers = None
-        self._has_returned_head = False
         return Request(method, path or b"/", query, body, headers.meaningful, host or headers.host or b"", self.peer)
 
-    def new_head(self) -> Request | None:
-        """Return the next request without its body, once. None while its headers are incomplete."""
-        if self.headers is None or self._has_returned_head:
-            return None
-        self._has_returned_head = True
-        assert self._line is not None
+    def head(self) -> Request:
+        """Return what is known of the next request, without its body. The method is empty if it is not HTTP at all."""
+        if self._line is None:
+            found = _ANY_BEGINNING.match(self.unread)
+            method, path = (b"", b"") if found is None else found.groups()
+            return Request(method, path, b"", b"", peer=self.peer)
         method, host, path, query, _ = self._line
-        return Request(method, path or b"/", query, b"", self.headers.meaningful, host or self.headers.host or b"", self.peer)
+        headers = self.headers or _Headers()
+        path, query = path[:HEAD_BYTES], query[:HEAD_BYTES]
+        return Request(method, path or b"/", query, b"", headers.meaningful, host or headers.host or b"", self.peer)
 
     @property
-    def body_bytes(self) -> int | None:
-        """Return the length of the next request's body, once its headers are complete. None: it is not known."""
+    def body_bytes(self) -> int:
+        """Return the length of the next request's body, once its headers are complete. Of a chunked one: the part so far."""
         assert self.headers is not None
-        return None if self.headers.is_chunked else self.headers.body_bytes
+        return len(self._body) if self.headers.is_chunked else self.headers.body_bytes
 
     @property
     def expects_continue(self) -> bool:
@@ -165,7 +166,7 @@ class RequestParser:
         found = unread.find(b"\r\n\r\n", begin - 2)
         end = len(unread) if found < 0 else found + 4
         if end > HEAD_BYTES:
-            raise _bad_request()
+            raise _line_too_long() if begin > HEAD_BYTES else _headers_too_large()
         if found < 0:
             self._parse(end, False)
             return None
@@ -183,8 +184,11 @@ class RequestParser:
         unread = self.unread
         del unread[: len(unread) - len(unread.lstrip(b"\r\n"))]
         line = _REQUEST_LINE.match(unread)
-        if line is None and unread and (len(unread) > HEAD_BYTES or _BEGINNING.fullmatch(unread) is None):
-            raise _bad_request()
+        if line is None and unread:
+            if _BEGINNING.fullmatch(unread, 0, HEAD_BYTES) is None:
+                raise _bad_request("this is not HTTP/1.1, or a character in the path is not percent-encoded")
+            if len(unread) > HEAD_BYTES:
+                raise _line_too_long()
         return line
 
     def _parse(self, end: int, is_end: bool) -> None:
@@ -193,7 +197,6 @@ class RequestParser:
         self._parsed_bytes = end
         if self._parser is None:
             self._parser = HttpRequestParser(self)
-            self._parser.set_dangerous_leniencies(lenient_headers=True)
             self._fields, self._is_complete = [], False
             data[:0] = _ANY_LINE
         try:
@@ -201,17 +204,21 @@ class RequestParser:
         except HttpParserUpgrade:
             pass  # Not supported: the client gets the response without an upgrade.
         except HttpParserError as error:
-            raise (too_large(None) if "Content-Length overflow" in str(error) else _bad_request()) from error
+            if "Content-Length overflow" in str(error):
+                check_body_size(2**64)
+            raise _bad_request(f"a header is not valid in HTTP/1.1: {error}") from error
         if self._is_complete != is_end:
-            raise _bad_request()
+            raise _bad_request("the headers must end with an empty line")
         if is_end:
             self._parser = None
 
     def _meaning(self, block: bytes) -> _Headers:
         """Return the meaning of parsed headers."""
         # llhttp accepts white space before the first header and NUL. A server must not (RFC 9112, 2.2, and RFC 9110, 5.5).
-        if block[0] in b" \t" or 0 in block or len(self._fields) > HEADERS_COUNT:
-            raise _bad_request()
+        if block[0] in b" \t" or 0 in block:
+            raise _bad_request("a header is not valid in HTTP/1.1: it begins with white space, or contains NUL")
+        if len(self._fields) > HEADERS_COUNT:
+            raise _headers_too_large()
         meaningful, hosts = [], []
         body_bytes, is_chunked, is_last, expects_continue = 0, False, False, False
         for name, value in self._fields:
@@ -221,11 +228,11 @@ class RequestParser:
             elif name == b"host":
                 hosts.append(value.strip(b" \t"))
             elif name == b"content-length":
-                body_bytes = int(value)
+                body_bytes = int(value.strip(b" \t").lstrip(b"0") or b"0")  # `int` refuses thousands of digits, even zeros.
             elif name == b"transfer-encoding":
                 is_chunked = value.strip(b" \t").lower() == b"chunked"
                 if not is_chunked:
-                    raise _bad_request()
+                    raise _bad_request("the only supported Transfer-Encoding is chunked")
             elif name == b"connection":
                 is_last = is_last or b"close" in [option.strip(b" \t") for option in value.lower().split(b",")]
             elif name == b"expect":
@@ -235,12 +242,10 @@ class RequestParser:
         assert self._line is not None
         is_http_1_0 = self._line[4] == b"0"
         if is_chunked and is_http_1_0:
-            raise _bad_request()
+            raise _bad_request("a chunked body requires HTTP/1.1")
         if len(hosts) > 1 or not (hosts or is_http_1_0) or not all(map(_VALID_HOST.fullmatch, hosts)):
-            detail = "a request must have one Host header with a valid host name, and a port if it is not the default"
-            raise Problem(400, "bad_request", detail, outcome=NOT_DONE)
-        if body_bytes > limits.REQUEST_BODY_BYTES:
-            raise too_large(body_bytes)
+            raise _bad_request("a request must have one Host header with a valid host name, and a port if it is not the default")
+        check_body_size(body_bytes, is_declared=True)
         return _Headers(tuple(meaningful), hosts[0] if hosts else None, body_bytes, is_chunked, is_last, expects_continue)
 
     def _recall_write(self, block: bytes) -> _Headers | None:
@@ -287,12 +292,11 @@ class RequestParser:
             try:
                 self._parser.feed_data(unread[:end])
             except HttpParserError as error:
-                raise _bad_request() from error
+                raise _bad_request(f"a chunk of the body is not valid in HTTP/1.1: {error}") from error
             del unread[:end]
-            if len(self._body) > limits.REQUEST_BODY_BYTES:
-                raise too_large(None)
+            check_body_size(len(self._body))
             if self._trailer_bytes > HEAD_BYTES:
-                raise _bad_request()
+                raise _bad_request(f"the trailers and extensions of a chunked body are limited to {HEAD_BYTES} bytes")
         self._parser = None
         return True
 
@@ -312,9 +316,13 @@ class RequestParser:
         self._is_complete = True
 
 
-def _bad_request() -> Problem:
-    detail = (
-        "this is not HTTP/1.1, a character in the path is not percent-encoded, or the request line and headers are longer than "
-        f"{HEAD_BYTES} bytes"
-    )
-    return Problem(400, "bad_request", detail, outcome=NOT_DONE)
+def _bad_request(detail: str, status: int = 400) -> Problem:
+    return Problem(status, "bad_request", detail, outcome=NOT_DONE)
+
+
+def _line_too_long() -> Problem:
+    return _bad_request(f"the request line is limited to {HEAD_BYTES} bytes", 414)
+
+
+def _headers_too_large() -> Problem:
+    return _bad_request(f"the request line and headers are limited to {HEAD_BYTES} bytes and {HEADERS_COUNT} headers", 431)

@@ -11,6 +11,7 @@ a name may contain an encoded slash. Klein's own `render` supports neither, and 
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, Final
 from urllib.parse import unquote_to_bytes
@@ -25,10 +26,10 @@ from twisted.web.server import NOT_DONE_YET
 from werkzeug.routing import BaseConverter, PathConverter
 
 from hraft import limits
-from hraft.http.memory import MemoryBudget
+from hraft.http.memory import UNCOUNTED_BYTES, MemoryBudget
 from hraft.http.messages import CLUSTER, MEANINGFUL, PERCENT, Request, Response, address_of
-from hraft.http.problems import Problem, too_large, wrong_cluster
-from hraft.http.streams import StreamedResponse
+from hraft.http.problems import Problem, check_body_size, wrong_cluster
+from hraft.http.streams import LargeBody, StreamedResponse
 
 #: Results of the URL map that are cached. All keys share one for each method.
 MATCHES_KEPT_COUNT: Final = 256
@@ -65,12 +66,20 @@ def new_app() -> Klein:
 class ApiResource(KleinResource):
     """Serves an application whose endpoints take a Request, return a Response or a Deferred of it, and never fail.
 
-    `cluster` is sent in each response, and `memory` limits what waits for slow watchers.
+    `cluster` is sent in each response, and `memory` limits what waits for slow clients. Every server calls `refused` with a
+    request that it answers itself, and the response.
     """
 
-    def __init__(self, app: Klein, cluster: bytes = b"", memory: MemoryBudget | None = None) -> None:
+    def __init__(
+        self,
+        app: Klein,
+        cluster: bytes = b"",
+        memory: MemoryBudget | None = None,
+        refused: Callable[[Request, Response], object] = lambda request, response: None,
+    ) -> None:
         super().__init__(app)
         self.app = app
+        self.refused = refused
         self._cluster = cluster
         self._memory = memory or MemoryBudget()
         self._urls = app.url_map.bind("")
@@ -107,10 +116,12 @@ class ApiResource(KleinResource):
         if self._cluster:
             request.setHeader(CLUSTER, self._cluster)
             if request.getHeader(CLUSTER) not in (None, self._cluster):
-                return refuse(request, wrong_cluster(self._cluster))
+                return self.refuse(request, wrong_cluster(self._cluster))
         prefix, asked = _request_of(request)
-        if len(asked.body) > limits.REQUEST_BODY_BYTES:
-            return refuse(request, too_large(None))
+        try:
+            check_body_size(len(asked.body))
+        except Problem as problem:
+            return self.refuse(request, problem)
         exchange = _Exchange(request, self._memory, prefix)
         if not asked.path:
             # The links of a page are relative, so its address must end with a slash.
@@ -122,12 +133,12 @@ class ApiResource(KleinResource):
             answering.addCallback(exchange.send).addErrback(exchange.fail)
         return NOT_DONE_YET
 
-
-def refuse(request: Any, problem: Problem) -> bytes:
-    """Set the status and headers of an error in a request of twisted.web, and return the body for `render`."""
-    response = problem.refusal(request.method)
-    _set_head(request, response)
-    return response.body
+    def refuse(self, request: Any, problem: Problem) -> bytes:
+        """Set the status and headers of an error in a request of twisted.web, and return the body for `render`."""
+        response = problem.refusal(request.method)
+        self.refused(_request_of(request)[1], response)
+        _set_head(request, response)
+        return response.body
 
 
 def _set_head(request: Any, response: Response, prefix: bytes = b"") -> None:
@@ -179,7 +190,10 @@ class _Exchange(StreamedResponse):
         if request is None:  # The client has disconnected.
             return
         _set_head(request, response, self._prefix)
-        request.write(response.body)
+        if len(response.body) > UNCOUNTED_BYTES and request.method != b"HEAD":
+            LargeBody(self, response.body, request.site.reactor)
+            return
+        request.write(bytes(response.body))  # A body that was rendered in steps can be a bytearray.
         if response.stream is None or request.method == b"HEAD":
             request.finish()
         else:

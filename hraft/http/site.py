@@ -1,5 +1,5 @@
 # mypy: allow-untyped-calls
-"""The HTTP server of a node: limits the number of connections and closes them gracefully. It writes no access log."""
+"""The HTTP server of a node: limits the number of connections and closes them gracefully."""
 
 from __future__ import annotations
 
@@ -15,7 +15,6 @@ from hraft import limits
 from hraft.http.http1 import HTTP_GRACE_SECONDS, Answering, Connection, HttpConnection, ServerHeaders
 from hraft.http.memory import MemoryBudget
 from hraft.http.problems import NOT_DONE, Problem, retry_later, stopping
-from hraft.http.resource import refuse
 from hraft.http.turns import Scheduler
 
 
@@ -154,8 +153,9 @@ class MountedResource(Resource):
         self._site = site
 
     def render(self, request: Any) -> Any:
+        resource = self._site.api.resource
         # The application's Site outlives the node, whose data would become older and older.
-        return refuse(request, stopping()) if self._site.is_stopping else self._site.api.resource.render(request)
+        return resource.refuse(request, stopping()) if self._site.is_stopping else resource.render(request)
 
 
 def connections_count(files_count: int) -> int:

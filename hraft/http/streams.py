@@ -6,11 +6,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Generic, Protocol, TypeVar
 
-from twisted.internet.interfaces import IPushProducer
+from twisted.internet.interfaces import IPushProducer, IReactorTime
 from zope.interface import implementer
 
 from hraft import limits
-from hraft.http.memory import MemoryBudget
+from hraft.http.memory import UNCOUNTED_BYTES, MemoryBudget
 from hraft.http.messages import CLOSE, headers_of
 from hraft.net.sockets import lose_after
 
@@ -171,6 +171,45 @@ class EventStream(Generic[ListenerT]):
     def _write(self, data: bytes) -> None:
         if not self._is_over:
             self._write_body(data)
+
+
+@implementer(IPushProducer)
+class LargeBody:
+    """Sends a body through twisted.web as the client reads. It counts for the memory budget meanwhile, as on the HTTP port."""
+
+    def __init__(self, response: StreamedResponse, body: bytes, clock: IReactorTime) -> None:
+        self._response = response
+        self._body = body
+        self._sent_bytes = 0
+        self._is_full = False
+        if not response.memory.hold(self, len(body)):
+            response.abort()
+            return
+        # twisted.web has no timeout while it sends a response.
+        self._timer = clock.callLater(limits.IDLE_CONNECTION_TIMEOUT_SECONDS, response.abort)
+        response.register(self)
+        self.resumeProducing()
+
+    def pauseProducing(self) -> None:
+        self._is_full = True
+
+    def resumeProducing(self) -> None:
+        self._is_full = False
+        if self._timer.active():
+            self._timer.reset(limits.IDLE_CONNECTION_TIMEOUT_SECONDS)
+        while self._body and not self._is_full:
+            begin, self._sent_bytes = self._sent_bytes, self._sent_bytes + UNCOUNTED_BYTES
+            self._response.write(bytes(self._body[begin : self._sent_bytes]))
+            if self._body and self._sent_bytes >= len(self._body):
+                self.stopProducing()
+                self._response.finish()
+
+    def stopProducing(self) -> None:
+        """Release the body: it was sent, or the client has disconnected."""
+        self._body = b""
+        self._response.memory.hold(self, 0)
+        if self._timer.active():
+            self._timer.cancel()
 
 
 def event_stream_headers(content_type: bytes) -> tuple[tuple[bytes, bytes], ...]:

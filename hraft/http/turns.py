@@ -44,6 +44,15 @@ def at_once(steps: Steps[T]) -> T:
         return cast(T, stop.value)
 
 
+def in_turn() -> Steps[None]:
+    """Use up the steps that may run before the turn of a response.
+
+    Do this before a step with a large result. Otherwise all waiting responses would hold one, which no budget counts.
+    """
+    for _ in range(IMMEDIATE_STEPS_COUNT):
+        yield
+
+
 class Scheduler(TurnShare):
     """Schedules the HTTP requests of one node."""
 

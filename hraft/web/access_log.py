@@ -27,6 +27,7 @@ class Answered(msgspec.Struct, frozen=True):
     handler: Handler
     response: Response
     seconds: float
+    protocol: str
 
 
 #: Called for each request, in the reactor thread.
@@ -40,7 +41,8 @@ def access_log(write: Callable[[str], object], wall: Callable[[], float]) -> Obs
         request, response = answered.request, answered.response
         target = request.path + (b"?" + request.query if request.query else b"")
         # Both are sent by clients. Quotes and control characters would forge fields and lines.
-        asked = _quoted(f"{request.method.decode('latin-1')} {target.decode('latin-1')} HTTP/1.1")
+        line = f"{request.method.decode('latin-1')} {target.decode('latin-1')} {answered.protocol}"
+        asked = _quoted(line) if request.method else "-"
         size = "-" if response.stream is not None or not response.body else len(response.body)
         who = f"{request.peer or '-'} - {_quoted(answered.user).replace(' ', '_') or '-'}"
         at = datetimeToLogString(wall())

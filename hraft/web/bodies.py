@@ -14,7 +14,7 @@ from hraft import limits
 from hraft.errors import TooManyKeys
 from hraft.http.messages import JSON, Header, Response, headers_of
 from hraft.http.problems import NOT_DONE, Problem
-from hraft.http.turns import Steps
+from hraft.http.turns import Steps, in_turn
 from hraft.kv.commands import Set, SetMany
 from hraft.kv.encoding import Base64, Text, split
 from hraft.kv.json_input import check_names
@@ -202,8 +202,10 @@ def record_documents(pairs: Iterable[tuple[bytes, Record]], has_values: bool = T
     step: list[RecordDocument] = []
     size_bytes = 0
     for key, record in pairs:
-        step.append(record_document(key, record, has_values))
         size_bytes += len(record.value) if has_values else 0
+        if size_bytes >= STEP_BYTES:
+            yield from in_turn()
+        step.append(record_document(key, record, has_values))
         if len(step) >= STEP_RECORDS_COUNT or size_bytes >= STEP_BYTES:
             encoded.append(msgspec.Raw(encode(step)[1:-1]))
             step, size_bytes = [], 0

@@ -212,6 +212,19 @@ class LoginTests(SynchronousTestCase):
         for each in waiting:
             self.failureResultOf(each, LoginNeeded)  # type: ignore[arg-type]
 
+    def test_a_long_flood_does_not_lock_out_another_address(self) -> None:
+        """Each guessing address has its turn so rarely that it never has to wait. It still comes after a clean one."""
+        guessers = [f"10.0.0.{number}" for number in range(90)]
+        for address in guessers:
+            self.ask(basic("ada", "x"), address)
+        self.clock.advance(60)
+        for address in guessers:
+            maybeDeferred(self.logins.user_of, basic("ada", f"y{address}"), address).addErrback(lambda _: None)
+        headers = [RIGHT.replace(b" ", b" " * count) for count in range(1, 7)]
+        correct = [maybeDeferred(self.logins.user_of, header, "192.0.2.1") for header in headers]
+        self.thread.work()
+        self.assertEqual([ADA] * 6, [self.successResultOf(each) for each in correct])
+
     @pytest.mark.scenario("O20")
     def test_o20_tokens_do_not_wait_for_passwords(self) -> None:
         """They are not hashed in the thread, so they need no place in the queue."""

@@ -195,7 +195,7 @@ class CallTests(GrpcTestCase):
         """It is logged, and the client does not wait for ever."""
         for method, message in (("KV/Range", m.RangeRequest(b"a")), ("Watch/Watch", m.WatchRequest(m.WatchCreateRequest(b"a")))):
             number = self.open(method)
-            with patch.object(GrpcServer, "ask", side_effect=ZeroDivisionError):
+            with patch.object(grpc.GrpcStream, "_ask", side_effect=ZeroDivisionError):
                 self.send(number, message)
             self.assertEqual("13", self.ends[number]["grpc-status"])
             self.assertEqual(1, len(self.flushLoggedErrors(ZeroDivisionError)))

@@ -17,6 +17,7 @@ from web_doubles import Client, Served, WorkingClock, get
 from hraft import limits
 from hraft.http import http2
 from hraft.http.http2 import Http2Stream
+from hraft.http.problems import Problem
 from hraft.http.turns import SLICE_SECONDS
 
 HEAD = ((b":status", b"200"),)
@@ -38,6 +39,9 @@ class Echo:
     def ended(self) -> None:
         if self.stream.headers[b":path"] != b"/wait":
             self.stream.send(bytes(self.stream.unread), HEAD, TRAILERS)
+
+    def refuse(self, problem: Problem) -> None:
+        self.stream.send(headers=HEAD, trailers=TRAILERS)
 
     def paused(self) -> None:
         self.seen.append("paused")

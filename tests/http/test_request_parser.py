@@ -23,7 +23,7 @@ def _refuse(data: bytes) -> None:
 
 def _blind_parser(callbacks: object) -> object:
     """A parser that takes nothing."""
-    return SimpleNamespace(set_dangerous_leniencies=lambda lenient_headers: None, feed_data=_refuse)
+    return SimpleNamespace(feed_data=_refuse)
 
 
 def _outcome(parser: RequestParser, data: bytes) -> object:
@@ -132,11 +132,30 @@ class RequestParserTests(TestCase):
                         self.read(data.replace(b"5/1", other))
 
     def test_an_idempotency_key_in_two_lines(self) -> None:
-        """It means the same each time."""
-        for key in ("5/1", "5/1", "5/2"):
-            request = self.read(post(b"{}", f"Idempotency-Key: {key}\r\n 7", "Accept: a"))
-            assert request is not None
-            self.assertRegex(request.header(b"idempotency-key") or b"", f"^{key} +7$".encode())
+        """A folded header is refused, also if its first line is known."""
+        self.read(post(b"{}", "Idempotency-Key: 5/1", "Accept: a"))
+        with self.assertRaisesRegex(Problem, "400"):
+            self.read(post(b"{}", "Idempotency-Key: 5/1\r\n 7", "Accept: a"))
+
+    def test_white_space_before_a_colon(self) -> None:
+        """The body would be taken for the next request (RFC 9112, Section 5.1)."""
+        with self.assertRaisesRegex(Problem, "400 a header is not valid"):
+            self.read(b"PUT /v1/kv/a HTTP/1.1\r\nHost: h\r\nContent-Length : 3\r\n\r\nabc")
+
+    def test_a_length_with_many_zeros(self) -> None:
+        """Python refuses to convert so many digits."""
+        for digits, body in ((b"3", b"abc"), (b"", b"")):
+            request = self.read(b"PUT /a HTTP/1.1\r\nHost: h\r\nContent-Length: %b\r\n\r\n%b" % (b"0" * 5000 + digits, body))
+            self.assertEqual(body, request and request.body)
+
+    def test_a_head_over_the_limit(self) -> None:
+        """The status says which part is too long, however it is cut into packets."""
+        for data, status in ((get("/" + "a" * 20_000), "414"), (get("/a", "X: " + "a" * 20_000), "431")):
+            for size in (1000, len(data)):
+                self.setUp()
+                with self.subTest(status, size=size), self.assertRaisesRegex(Problem, f"^{status} .* 16384 bytes"):
+                    for start in range(0, len(data), size):
+                        self.read(data[start : start + size])
 
     def test_an_idempotency_key_that_is_sent_twice(self) -> None:
         """Both are there each time, in any spelling."""
@@ -222,7 +241,7 @@ class RequestParserTests(TestCase):
 
         def lenient(parser: RequestParser) -> object:
             feed = lambda data: parser.on_headers_complete()  # noqa: E731
-            return SimpleNamespace(set_dangerous_leniencies=lambda lenient_headers: None, feed_data=feed)
+            return SimpleNamespace(feed_data=feed)
 
         with patch("hraft.http.request_parser.HttpRequestParser", lenient), self.assertRaises(Problem):
             self.read(b"GET /key/a HTTP/1.1\r\nHost: h\n\n")

@@ -80,7 +80,7 @@ class Sample:
         self._count += 1
         client = " ".join(filter(None, (answered.user, request.peer))) or "local"
         method = request.method.decode("latin-1")
-        uses = [(self._clients, client), (self._routes, f"{method} {answered.route.path}")]
+        uses = [(self._clients, client), (self._routes, f"{method} {answered.route.path}".strip())]
         uses += [(self._prefixes, prefix) for prefix in _prefixes(answered)]
         for kind, name in uses:
             kind.setdefault(name, Use(name)).add(milliseconds)
