@@ -42,7 +42,7 @@ def test_slow_and_oversized_clients(attacked: AttackedCluster) -> None:
 
     def is_enough(counts: Counter[str]) -> bool:
         # There are more connections than the limit, so some are closed before their timeout.
-        return counts["408"] + counts["503"] >= 100 and counts["413"] >= 20 and counts["400"] >= 20
+        return counts["408"] + counts["503"] >= 100 and counts["413"] >= 20 and counts["414"] + counts["431"] >= 20
 
     outcome = attacked.measure(names, LONGEST_SECONDS, BASELINE_SECONDS, is_enough)
     survived(outcome)

@@ -1,0 +1,17 @@
+"""The file of --access-log."""
+
+from __future__ import annotations
+
+import stat
+from pathlib import Path
+
+from cluster import Cluster, wait_until
+
+
+def test_the_access_log_is_private(cluster: Cluster, tmp_path: Path) -> None:
+    """It contains keys and user names."""
+    path = tmp_path / "access.log"
+    [node] = cluster.start(1, "--access-log", str(path))
+    assert 414 == node.ask("GET", "/key/" + "a" * 20_000).status
+    wait_until(lambda: '" 414 ' in path.read_text(), "the line of a refused request")
+    assert 0o600 == stat.S_IMODE(path.stat().st_mode)
