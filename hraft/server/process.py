@@ -225,7 +225,8 @@ class LogFile(io.TextIOBase):
         if self._path is None or not stat.S_ISREG(os.fstat(self._descriptor).st_mode):
             return
         try:
-            opened = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o666)
+            mode = stat.S_IMODE(os.fstat(self._descriptor).st_mode)  # A new file is as private as the old one.
+            opened = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, mode)
         except OSError as error:
             self._write_line(f"hraft: cannot reopen the log file, continuing with the old one: {error}\n".encode())
             return

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import stat
 from pathlib import Path
 
@@ -14,4 +15,8 @@ def test_the_access_log_is_private(cluster: Cluster, tmp_path: Path) -> None:
     [node] = cluster.start(1, "--access-log", str(path))
     assert 414 == node.ask("GET", "/key/" + "a" * 20_000).status
     wait_until(lambda: '" 414 ' in path.read_text(), "the line of a refused request")
+    assert 0o600 == stat.S_IMODE(path.stat().st_mode)
+    path.rename(tmp_path / "access.log.1")
+    node.send_signal(signal.SIGHUP)
+    wait_until(path.exists, "a new file")
     assert 0o600 == stat.S_IMODE(path.stat().st_mode)

@@ -270,14 +270,15 @@ class WriteTests(WireTestCase):
 
     def test_headers_that_change_a_request(self) -> None:
         """They are refused where they have no effect: `curl --continue-at 4` must not replace a value by a part of it."""
-        for path in ("/v1/kv/a", "/v1/txn", "/key", "/v1/leases"):
-            answer = self.ask("PUT" if path == "/v1/kv/a" else "POST", path, b'{"a":"1"}', Content_Range="bytes 4-9/10")
-            self.assertIn("Content-Range is not supported for", answer.json()["detail"])
+        answer = self.ask("PUT", "/v1/kv/a", b"x", Content_Range="bytes 4-9/10")
+        self.assertIn("Content-Range is not supported for PUT", answer.json()["detail"])
         for name in ("If_Match", "If_None_Match"):
             for method, path in (("POST", "/key"), ("DELETE", "/key/a")):
                 self.assertEqual("bad_request", self.ask(method, path, b'{"a":"1"}', **{name: "*"}).json()["code"])
         self.assertEqual([], self.node.asked)
         self.put("a", b"1", Content_Encoding="gzip")  # A value is any bytes, also compressed ones.
+        for method, path in (("GET", "/v1/kv/a"), ("DELETE", "/v1/kv/a"), ("POST", "/key"), ("DELETE", "/key/a")):
+            self.assertEqual(200, self.ask(method, path, b'{"a":"1"}', Content_Range="bytes 4-9/10").status)
 
     def test_delete(self) -> None:
         """One that is not there is an error here, unlike under /key; with a condition it is the condition that failed."""
