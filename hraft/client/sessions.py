@@ -1,7 +1,7 @@
 """Exactly-once writes: a client session, and a serial number for each write (dissertation, section 6.3).
 
 The first write opens the session. The cluster keeps the results of the newest SESSION_ANSWERS_COUNT serials, so a write waits
-while one that is older by that many serials is still in progress.
+while one that is older by that many serials is still in progress. Writes get their serials in the order of their arrival.
 """
 
 from __future__ import annotations
@@ -9,7 +9,6 @@ from __future__ import annotations
 import os
 import threading
 from collections import deque
-from contextlib import suppress
 from dataclasses import dataclass, field
 from weakref import WeakSet
 
@@ -57,6 +56,14 @@ class _Session:
         return serial
 
 
+@dataclass(eq=False)
+class _Turn:
+    """A write that waits. Its serial is taken for it, so that no later write can take the room before it runs again."""
+
+    woken: Latch
+    taken: tuple[_Session, int] | None = None
+
+
 class Sessions:
     """The current session of this client."""
 
@@ -70,8 +77,8 @@ class Sessions:
         self._guard = threading.Lock()
         self._session: _Session | None = None
         self._is_opening = False
-        #: The latches of the writes that wait for a session or for room, oldest first.
-        self._waiting: deque[Latch] = deque()
+        #: The writes that wait for a session or for room, oldest first.
+        self._waiting: deque[_Turn] = deque()
 
     async def write(self, request: Request, deadline: float) -> Response:
         """Make a call that takes effect at most once, even if it is retried. Raises the errors of `Caller.call`.
@@ -123,36 +130,41 @@ class Sessions:
 
     async def _take_serial(self, deadline: float) -> tuple[_Session, int]:
         """Return the session and the next serial. Open a session if there is none, and wait while it has no room."""
-        woken = None
+        with self._guard:
+            session = self._session
+            if session is not None and session.room > 0 and not self._waiting:
+                return session, session.take()
+        turn = _Turn(self._caller.driver.latch())
+        try:
+            with self._guard:
+                self._waiting.append(turn)
+            self._wake_up()
+            return await self._wait_for(turn, deadline)
+        except BaseException:
+            self._stop_waiting(turn)
+            raise
+
+    async def _wait_for(self, turn: _Turn, deadline: float) -> tuple[_Session, int]:
         while True:
             with self._guard:
-                session = self._session
-                if session is not None and session.room > 0:
-                    return session, session.take()
-                opens_session = session is None and not self._is_opening
+                if turn.taken is not None:
+                    return turn.taken
+                opens_session = self._session is None and not self._is_opening
                 if opens_session:
                     self._is_opening = True
                 else:
-                    # A write that was woken in vain keeps its place.
-                    waiting = self._caller.driver.latch()
-                    (self._waiting.append if woken is None else self._waiting.appendleft)(waiting)
+                    turn.woken = self._caller.driver.latch()
             if opens_session:
                 try:
                     await self._open(deadline)
                 finally:
                     self._is_opening = False
-                    self._wake_up()
+                self._wake_up()
                 continue
-            try:
-                await waiting.wait(deadline - self._caller.driver.seconds())
-            except BaseException:
-                self._stop_waiting(waiting)
-                raise
-            if not waiting.is_set():
-                self._stop_waiting(waiting)
-                reason = "no session was opened" if session is None else "older writes of this client are still in progress"
+            await turn.woken.wait(deadline - self._caller.driver.seconds())
+            if not turn.woken.is_set() and turn.taken is None:
+                reason = "no session was opened" if self._session is None else "older writes of this client are still in progress"
                 raise Unavailable(f"deadline exceeded: {reason}")
-            woken = waiting
 
     async def _open(self, deadline: float) -> None:
         try:
@@ -163,11 +175,14 @@ class Sessions:
             raise error_from(response)
         self._session = _Session(read_session(response.body), response.cluster)
 
-    def _stop_waiting(self, waiting: Latch) -> None:
-        """Remove a write that was cancelled or has timed out. If it was woken in the meantime, wake up another one."""
-        with self._guard, suppress(ValueError):
-            self._waiting.remove(waiting)
-            return
+    def _stop_waiting(self, turn: _Turn) -> None:
+        """Remove a write that was cancelled or has failed. If it has got a serial in the meantime, give that back."""
+        with self._guard:
+            if turn.taken is not None:
+                session, serial = turn.taken
+                del session.in_progress[serial]
+            elif turn in self._waiting:
+                self._waiting.remove(turn)
         self._wake_up()
 
     def _done(self, session: _Session, serial: int) -> None:
@@ -176,12 +191,18 @@ class Sessions:
         self._wake_up()
 
     def _wake_up(self) -> None:
-        """Wake up as many waiting writes as there is room for, or one that opens a session."""
+        """Give serials to as many waiting writes as there is room for, or wake up the first one to open a session."""
+        woken = []
         with self._guard:
-            count = 1 if self._session is None else self._session.room
-            woken = [self._waiting.popleft() for _ in range(min(count, len(self._waiting)))]
-        for waiting in woken:
-            waiting.set()
+            session = self._session
+            if session is None and self._waiting and not self._is_opening:
+                woken.append(self._waiting[0].woken)
+            while session is not None and self._waiting and session.room > 0:
+                turn = self._waiting.popleft()
+                turn.taken = session, session.take()
+                woken.append(turn.woken)
+        for latch in woken:
+            latch.set()
 
 
 _all: WeakSet[Sessions] = WeakSet()
