@@ -132,3 +132,5 @@ CLIENT_TIMEOUT_SECONDS = 10.0
 CLIENT_DEADLINE_SECONDS = 30.0
 #: Time to live of a lease.
 CLIENT_LEASE_TTL_SECONDS = 15
+#: The highest `limit` of a lock.
+LOCK_HOLDERS_COUNT = 1000

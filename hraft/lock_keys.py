@@ -5,6 +5,7 @@ Clients store there who they are. Those of hraft 0.1 and of etcd do not, so of t
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from datetime import datetime, timezone
 from typing import Final, Literal, TypeAlias
 
@@ -23,7 +24,8 @@ _LAST_SECONDS: Final = 253_402_300_799
 class LockHolder(msgspec.Struct, frozen=True):
     """The program that holds a lock, as it describes itself. Unknown fields are empty.
 
-    `program` is its name without arguments, which may contain secrets. `since_seconds` is the Unix time by its clock.
+    `program` is its name without arguments, which may contain secrets. `since_seconds` is the Unix time by its clock. `limit`
+    is the number of holders that it has allowed.
     """
 
     host: str = ""
@@ -32,6 +34,7 @@ class LockHolder(msgspec.Struct, frozen=True):
     process_id: int = 0
     since_seconds: float = 0.0
     description: str = ""
+    limit: int = 1
 
     def __str__(self) -> str:
         """Describe the holder in one line, such as `ada on web1: backup.sh (process 4711), since 2026-12-31 23:59:59 UTC`."""
@@ -61,6 +64,25 @@ def read_holder(value: bytes) -> LockHolder:
             texts = {name: getattr(holder, name)[:_TEXT_CHARACTERS_COUNT] for name in ("host", "user", "program", "description")}
             return msgspec.structs.replace(holder, **texts)
     return LockHolder(description=value[: 4 * _TEXT_CHARACTERS_COUNT].decode("utf-8", "replace")[:_TEXT_CHARACTERS_COUNT])
+
+
+def write_holder(holder: LockHolder, limit: int) -> bytes:
+    """Return the value for the key of a lock. It is short enough for `read_holder`, which must not miss the limit."""
+    description = holder.description[:_TEXT_CHARACTERS_COUNT]
+    return msgspec.json.encode(msgspec.structs.replace(holder, description=description, limit=limit))
+
+
+def holders_count(values: Iterable[bytes]) -> int:
+    """Return how many clients hold a lock, given the values of its queue in order. Only equal limits share a lock."""
+    count = limit = 0
+    for value in values:
+        own_limit = read_holder(value).limit
+        if count and own_limit != limit:
+            break
+        count, limit = count + 1, own_limit
+        if count >= limit:
+            break
+    return count
 
 
 def shown(text: str) -> str:

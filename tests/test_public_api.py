@@ -112,7 +112,7 @@ PRIVATE_TYPES = {"Response"}
 #: From the standard library, and Twisted.
 TYPING = {
     *("Any", "AsyncIterator", "Callable", "Deferred", "Iterable", "Iterator", "Mapping", "NoReturn", "Self", "Sequence"),
-    *("ItemsView", "KeysView", "ValuesView"),
+    *("ItemsView", "KeysView", "ValuesView", "AbstractAsyncContextManager", "AbstractContextManager"),
 }
 
 

@@ -32,7 +32,8 @@ def show_locks(session: Session, name: str | None) -> None:
         session.printing.table(("NAME", "KIND", "WAITING", "HELD BY"), rows)
     elif name is not None:
         for each in found:
-            waiting = f"; {each['waiting_count']} waiting" if each["waiting_count"] else ""
+            is_last = each is [other for other in found if other["kind"] == each["kind"]][-1]
+            waiting = f"; {each['waiting_count']} waiting" if each["waiting_count"] and is_last else ""
             session.printing.line(f"held by {_holder(each)}{waiting}")
         if not found:
             session.printing.line("free")
@@ -41,10 +42,11 @@ def show_locks(session: Session, name: str | None) -> None:
 
 
 def break_lock(session: Session, name: str, is_agreed: bool) -> None:
-    """Take a lock away from its holder, unless another client has it by then. The user must agree first."""
+    """Take a lock away from its holders, but not from clients that get it meanwhile. The user must agree for each one."""
     found = _find(session, name)
     if not found:
         session.fail(LockTimeout(f"the lock {name!r} is free"))
+    is_declined = has_changed = False
     for each in found:
         held = f"the {each['kind']} {name!r} is held by {_holder(each)}"
         if not is_agreed:
@@ -52,10 +54,14 @@ def break_lock(session: Session, name: str, is_agreed: bool) -> None:
                 session.fail(LockTimeout(f"{held}; nothing was changed; repeat the command with --yes"))
             question = f"{held[0].upper()}{held[1:]}.\nIts program may go on for some seconds. Take the {each['kind']} away?"
             if not click.confirm(printable(question), err=True):
-                sys.exit(NO)
-        fence = Fence(_bytes(each, "key"), each["fence"])
-        if not session.run(partial(_end, fence=fence)):
-            session.fail(LockTimeout(f"the holder of {name!r} has changed in the meantime, and nothing was done"))
+                is_declined = True
+                continue
+        has_changed |= not session.run(partial(_end, fence=Fence(_bytes(each, "key"), each["fence"])))
+    if has_changed:
+        outcome = "nothing was done" if len(found) == 1 else "the new one still holds it"
+        session.fail(LockTimeout(f"the holder of {name!r} has changed in the meantime, and {outcome}"))
+    if is_declined:
+        sys.exit(NO)
 
 
 async def _end(client: Client, fence: Fence) -> bool:
@@ -64,7 +70,7 @@ async def _end(client: Client, fence: Fence) -> bool:
 
 
 def _find(session: Session, name: str | None) -> list[dict[str, Any]]:
-    """Return the locks with this name, or all locks, as /v1/locks lists them."""
+    """Return the holders of the locks with this name, or of all locks, as /v1/locks lists them."""
     wanted = None if name is None else bytes_of(name)
 
     async def ask(client: Client) -> list[dict[str, Any]]:

@@ -259,7 +259,7 @@ wait_option = click.option(
 )
 
 
-class _Locking(click.Command):
+class Locking(click.Command):
     """A command line that ends with another one: `hraft lock --ttl 5 NAME sh -e SCRIPT` means `... NAME -- sh -e SCRIPT`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -277,14 +277,21 @@ class _Locking(click.Command):
         return super().parse_args(ctx, args)
 
 
-@click.command(cls=_Locking)
+@click.command(cls=Locking)
 @click.argument("name", required=False)
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
 @ttl_option
 @wait_option
+@click.option(
+    "--limit",
+    type=click.IntRange(1, limits.LOCK_HOLDERS_COUNT),
+    default=1,
+    show_default=True,
+    help="Number of holders at a time. All of them must pass the same one.",
+)
 @click.option("--description", default="", help="What others see, instead of the name of the program.")
 @click.option("--show", "is_shown", is_flag=True, help="Print who holds the lock, or list all locks without NAME.")
-@click.option("--break", "is_broken", is_flag=True, help="Take the lock away from its holder, after a question.")
+@click.option("--break", "is_broken", is_flag=True, help="Take the lock away from its holders, after a question for each.")
 @click.option("--yes", "is_agreed", is_flag=True, help="Answer the question of --break.")
 @pass_session
 def lock(
@@ -293,6 +300,7 @@ def lock(
     command: tuple[str, ...],
     ttl: int,
     wait_seconds: float | None,
+    limit: int,
     description: str,
     is_shown: bool,
     is_broken: bool,
@@ -315,34 +323,24 @@ def lock(
     if is_broken:
         break_lock(session, name, is_agreed)
         return
-    if command and shutil.which(command[0]) is None:
-        raise click.UsageError(f"cannot run {command[0]!r}: program not found")
-
-    is_started = False
+    runner = CommandRunner(command) if command else None
 
     async def body(client: Client) -> int:
-        nonlocal is_started
-        if command:
-            leave_keys_to_child(lambda: is_started, end)
-        held = client.lock(bytes_of(name), ttl_seconds=ttl)
+        if runner is not None:
+            runner.prepare()
+        held = client.lock(bytes_of(name), ttl_seconds=ttl, limit=limit)
         held._describe = partial(this_program, description, command[0] if command else "")
         if not session.printing.is_json:
             held._tell = lambda text: complain(f"hraft: {text}")
         fence = await held.acquire(wait_seconds)
         try:
-            lost: Deferred[None] = Deferred()
-            held.on_lost(lambda: lost.callback(None))
-            if not command:
+            if runner is None:
+                lost: Deferred[None] = Deferred()
+                held.on_lost(lambda: lost.callback(None))
                 _say_fence(session, fence)
                 await lost
-            else:
-                # Before the start, since the command can already handle Ctrl-C while _start() has not returned.
-                is_started = True
-                child = _start(command, fence, held)
-                lost.addCallback(lambda _: child.lose())
-                code = await child.ended()
-                if not child.is_lost:
-                    return code
+            elif (code := await runner.run(held)) is not None:
+                return code
             raise LockLost(f"lost the lock {name!r}")
         finally:
             await held.release()
@@ -350,12 +348,31 @@ def lock(
     sys.exit(session.run(body, run_in_reactor))
 
 
-def _start(command: tuple[str, ...], fence: Fence, held: Lock) -> Child:
-    from twisted.internet import reactor
+class CommandRunner:
+    """Runs a command while a lock is held. Raises UsageError if there is no such program."""
 
-    environment = {**os.environ, "HRAFT_FENCE": str(fence.revision), "HRAFT_FENCE_KEY": shown(fence.key)}
-    lease = held.lease
-    return Child(reactor, command, environment, lease.ttl_seconds, lambda: lease.remaining_seconds)
+    def __init__(self, command: tuple[str, ...]) -> None:
+        if shutil.which(command[0]) is None:
+            raise click.UsageError(f"cannot run {command[0]!r}: program not found")
+        self._command = command
+        self._is_started = False
+
+    def prepare(self) -> None:
+        """Take over the signals of the terminal. Call this before the first request."""
+        leave_keys_to_child(lambda: self._is_started, end)
+
+    async def run(self, held: Lock, **variables: str) -> int | None:
+        """Return the exit code of the command, or None if it was ended because of the lock."""
+        from twisted.internet import reactor
+
+        fence, lease = held.fence, held.lease
+        environment = {**os.environ, "HRAFT_FENCE": str(fence.revision), "HRAFT_FENCE_KEY": shown(fence.key), **variables}
+        # Before the start, since the command can already handle Ctrl-C while Child() has not returned.
+        self._is_started = True
+        child = Child(reactor, self._command, environment, lease.ttl_seconds, lambda: lease.remaining_seconds)
+        held.on_lost(child.lose)
+        code = await child.ended()
+        return None if child.is_lost else code
 
 
 @click.command()

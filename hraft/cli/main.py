@@ -46,6 +46,7 @@ SUBCOMMANDS: dict[str, dict[str, tuple[str, str, str]]] = {
     },
     "Locks and leases": {
         "lock": ("locks", "lock", "Run a command while holding a lock."),
+        "once": ("once", "once", "Run a command once for each period in the whole cluster."),
         "elect": ("locks", "elect", "Become the leader of an election, or observe it."),
         "lease": ("leases", "lease", "Manage leases, which delete their keys when they expire."),
     },

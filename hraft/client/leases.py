@@ -8,17 +8,21 @@ from __future__ import annotations
 
 import os
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
+from functools import partial
+from importlib import import_module
 from types import TracebackType
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
-from hraft.client.errors import ClientError, LeaseLost, LeaseNotFound
-from hraft.client.retry import has_same_ids
+from hraft.client.encoding import key_path, read_pair
+from hraft.client.errors import ClientError, Closed, KeyNotFound, LeaseLost, LeaseNotFound, Refused
+from hraft.client.retry import Request, error_from, has_same_ids
 from hraft.old_names import OldName, lost
 
 if TYPE_CHECKING:
     from hraft.client.client import Client
 
+#: How long `revoke` waits before it goes on in the background.
 _REVOKE_TIMEOUT_SECONDS = 2.0
 
 
@@ -38,6 +42,8 @@ class Lease:
         self._ended = self._driver.latch()
         self._is_lost = False
         self._is_renewing = False
+        #: Whether `revoke` has nothing more to do.
+        self._is_revoked = False
         #: The lease also counts as lost when this key was deleted, or overwritten without the lease.
         self._key: bytes | None = None
         self._callbacks: deque[Callable[[], object]] = deque()
@@ -69,7 +75,8 @@ class Lease:
     def on_lost(self, callback: Callable[[], object]) -> None:
         """Call `callback` once when the lease is lost, or now if it is lost already. `revoke` does not count as a loss.
 
-        In a blocking client, the callback runs in the thread that renews the lease.
+        In a blocking client, the callback runs in the thread that renews the lease. A coroutine function runs in the background.
+        Exceptions are logged.
         """
         self._callbacks.append(callback)
         if self._is_lost:
@@ -102,19 +109,46 @@ class Lease:
         try:
             times = await self._client.renew(self.id, max(0.001, self.remaining_seconds))
         except LeaseNotFound as error:
+            self._is_revoked = True
             self._release(is_lost=True)
             raise LeaseLost(str(error)) from error
         self._expires_at = max(self._expires_at, sent_at + times.ttl_seconds)
 
     async def revoke(self) -> None:
-        """End the lease and delete its keys. If the cluster cannot be reached, the lease expires by itself."""
-        had_ended = self._ended.is_set() or not self._is_of_this_cluster() or not self._is_here
+        """End the lease and delete its keys. If the cluster does not respond in time, go on in the background.
+
+        After the client is closed, the lease expires by itself.
+        """
+        was_revoked, had_ended = self._is_revoked or not self._is_here, self._ended.is_set()
+        self._is_revoked = True
         self._release()
-        if not had_ended:
-            try:
-                await self._client.revoke(self.id, _REVOKE_TIMEOUT_SECONDS)
-            except ClientError:
-                pass
+        # A lease that is lost may still exist: each new leader starts its time again.
+        if was_revoked or (had_ended and not self._is_lost):
+            return
+        is_done = False
+        try:
+            is_done = not had_ended and await self._try_to_revoke(_REVOKE_TIMEOUT_SECONDS)
+        except GeneratorExit:
+            is_done = True  # A coroutine that is garbage-collected cannot start another one.
+            raise
+        finally:
+            if not is_done and not self._client._caller.closed.is_set():
+                self._driver.start(self._keep_revoking)
+
+    async def _try_to_revoke(self, within_seconds: float | None = None) -> bool:
+        """Return False if another attempt is necessary."""
+        try:
+            if self._is_of_this_cluster():
+                await self._client.revoke(self.id, within_seconds)
+        except ClientError as error:
+            return isinstance(error, Closed) or (isinstance(error, Refused) and error.status < 500)
+        return True
+
+    async def _keep_revoking(self) -> None:
+        caller, rounds_count = self._client._caller, 0
+        while not await self._try_to_revoke():
+            await caller.closed.wait(caller.back_off(rounds_count))
+            rounds_count += 1
 
     def _release(self, is_lost: bool = False) -> None:
         """Stop the renewals and regard the lease as ended. With `is_lost`, call the callbacks of `on_lost`."""
@@ -131,7 +165,24 @@ class Lease:
                 callback = self._callbacks.popleft()
             except IndexError:
                 return
-            callback()
+            try:
+                result = callback()
+            except Exception:  # It must not keep the loss from the other callbacks.
+                self._log_failure()
+            else:
+                if isinstance(result, Coroutine):
+                    self._driver.start(partial(self._finish_callback, result))
+
+    async def _finish_callback(self, callback: Coroutine[Any, Any, object]) -> None:
+        try:
+            await callback
+        except Exception:
+            if not self._client._caller.closed.is_set():  # Twisted's CancelledError is an Exception.
+                self._log_failure()
+
+    def _log_failure(self) -> None:
+        import_module("logging")  # Otherwise a program without it would not learn of the error.
+        self._client._caller.log.write("exception", "on_lost of the lease %d has failed", self.id)
 
     async def __aenter__(self) -> Lease:
         return self.start_keepalive()
@@ -158,8 +209,13 @@ class Lease:
                 pause_seconds = self.ttl_seconds / 10
 
     async def _has_key(self, key: bytes) -> bool:
+        """Return False if the key is certainly not attached to the lease. This ends in time for the next renewal."""
+        caller = self._client._caller
+        within_seconds = min(self.ttl_seconds / 3, self.remaining_seconds, caller.timeouts.deadline_seconds)
         try:
-            pair = await self._client.get(key)
-        except ClientError:
-            return True  # The next renewal decides.
-        return pair is not None and pair.lease == self.id
+            response = await caller.call(Request("GET", key_path(key)), caller.deadline(within_seconds))
+            if response.status >= 300:
+                raise error_from(response)
+            return read_pair(response.body).lease == self.id
+        except ClientError as error:
+            return not isinstance(error, KeyNotFound)

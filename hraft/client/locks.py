@@ -12,131 +12,35 @@ import socket
 import sys
 import threading
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING
 
-import msgspec
 from msgspec import Struct
 
+from hraft import limits
+from hraft.client.driver import Latch
 from hraft.client.errors import ClientError, Compacted, LeaseLost, LeaseNotFound, LockLost, LockTimeout
 from hraft.client.leases import Lease
+from hraft.client.lock_queue import QueueEntry, in_order, is_entry, queue_prefix, read_queue
 from hraft.client.results import Change, GetDone, KeyValue, TxnResult
 from hraft.client.transactions import Compare, Comparison, Fence, Get, Operation, Put, to_bytes, to_integer, to_text
 from hraft.client.watch import DeadlineReached, Watch
-from hraft.lock_keys import LockHolder, read_holder
+from hraft.lock_keys import LockHolder, read_holder, write_holder
 
 if TYPE_CHECKING:
     from hraft.client.client import Client
-
-
-# --- queues -----------------------------------------------------------------------------------------
-# A queue has one key for each participant, `name/kind-<lease>`, attached to its lease. The participant with the lowest
-# create_revision has its turn, as in etcd's recipe. Each participant watches only the key before its own, so a departure wakes up
-# only one. `kind` allows a lock and an election with the same name. Other keys with the same prefix are ignored.
-
-
-def queue_prefix(name: str | bytes, kind: str) -> bytes:
-    """Return the prefix of the keys of a queue."""
-    return to_bytes(name) + f"/{kind}-".encode()
-
-
-def is_entry(pair: KeyValue | None, prefix: bytes) -> bool:
-    """Return whether this is a key of the queue: it must be attached to the lease in its name."""
-    return pair is not None and pair.lease is not None and pair.key == prefix + b"%016x" % pair.lease
-
-
-class QueueEntry:
-    """The key of one participant in a queue."""
-
-    def __init__(self, client: Client, prefix: bytes, lease: Lease, value: bytes) -> None:
-        self._client = client
-        self._prefix = prefix
-        self._value = value
-        self.lease = lease
-        self.key = prefix + b"%016x" % lease.id
-        self._watch: Watch | None = None
-        lease.on_lost(self.close)
-
-    async def join(self) -> Fence:
-        """Add the key at the end of the queue. Its lease now depends on it."""
-        put = await self._client.put(self.key, self._value, lease=self.lease.id)
-        self.lease._key = self.key
-        return Fence(self.key, put.create_revision)
-
-    async def predecessor(self, fence: Fence) -> tuple[KeyValue | None, int]:
-        """Return the key directly before this one, or None if there is none, and the revision at which that was read.
-
-        Raises LeaseLost if this key no longer exists.
-        """
-        earlier: KeyValue | None = None
-        after, revision, is_here = None, 0, False
-        while True:
-            page = await self._client.get_many(self._prefix, after=after, keys_only=True)
-            revision = revision or page.revision
-            for pair in page.pairs:
-                if not is_entry(pair, self._prefix):
-                    continue
-                is_here = is_here or pair.create_revision == fence.revision
-                if pair.create_revision < fence.revision and (earlier is None or pair.create_revision > earlier.create_revision):
-                    earlier = pair
-            if page.next is None:
-                break
-            after = page.next
-        if not is_here:
-            raise LeaseLost("its key in the queue was deleted")
-        return earlier, revision
-
-    async def wait_for_turn(self, fence: Fence, deadline: float | None, waiting: Callable[[], Awaitable[None]]) -> bool:
-        """Wait for the turn, and return whether that was necessary. Call `waiting` once if it takes longer than a moment.
-
-        Raises DeadlineReached, LeaseLost, and the errors of client calls.
-        """
-        seconds = self._client._caller.driver.seconds
-        has_waited, moment = False, seconds() + _MOMENT_SECONDS
-        while True:
-            earlier, revision = await self.predecessor(fence)
-            if not self.lease.is_held:
-                raise LeaseLost("the lease was lost while waiting")
-            if earlier is None:
-                return has_waited
-            if deadline is not None and seconds() >= deadline:
-                raise DeadlineReached("not free")
-            has_waited = True
-            is_first, until = moment != float("inf"), moment if deadline is None else min(moment, deadline)
-            try:
-                await self._wait_until_gone(earlier.key, revision, until if is_first else deadline)
-            except DeadlineReached:
-                if not is_first or until == deadline:
-                    raise
-                moment = float("inf")
-                await waiting()
-
-    async def _wait_until_gone(self, key: bytes, revision: int, deadline: float | None) -> None:
-        """Wait until this key is no longer in the queue, or until the cluster no longer has the changes since `revision`."""
-        watch = self._watch = self._client.watch(key, since=revision)
-        try:
-            while change := await watch._next(deadline):
-                if not all(is_entry(event.record, self._prefix) for event in change.events):
-                    break
-        except Compacted:
-            pass
-        finally:
-            watch.close()
-            self._watch = None
-
-    def close(self) -> None:
-        """Stop waiting."""
-        if self._watch is not None:
-            self._watch.close()
-
 
 # --- locks ------------------------------------------------------------------------------------------
 
 #: After this time, a client that waits for a lock says who holds it.
 _MOMENT_SECONDS = 1.0
+#: A lock that is released within this time is not worth a write that says since when it was held.
+_BRIEF_SECONDS = 0.1
+#: A message looks for the holder among so many keys with the oldest leases.
+_MESSAGE_KEYS_COUNT = 8
 
 
 def this_program(description: str = "", program: str = "", now: Callable[[], float] = time.time) -> LockHolder:
@@ -169,6 +73,10 @@ class Lock:
         value: str | bytes = b"",
         kind: str = "lock",
         description: str = "",
+        *,
+        limit: int = 1,
+        timeout_seconds: float | None = None,
+        raise_if_lost: bool = False,
     ) -> None:
         """`value` and `kind` are for recipes that are built on a lock: the value of its key, and a part of its name."""
         self._client = client
@@ -177,6 +85,19 @@ class Lock:
         self._value = to_bytes(value, "a value")
         #: Describes this program, unless the value is that of a recipe.
         self._describe = partial(this_program, to_text(description, "description")) if not value and kind == "lock" else None
+        self._limit = to_integer(limit, "limit")
+        if not 1 <= self._limit <= limits.LOCK_HOLDERS_COUNT:
+            raise ValueError(f"limit must be between 1 and {limits.LOCK_HOLDERS_COUNT}, and not {limit}")
+        if self._limit > 1 and self._describe is None:
+            raise ValueError("a lock with a value or a kind of its own cannot have a limit")
+        if not isinstance(timeout_seconds, int | float | None):
+            raise TypeError(f"timeout_seconds must be a number or None, and not {timeout_seconds!r:.80}")
+        if timeout_seconds is not None and not timeout_seconds >= 0:
+            raise ValueError(f"timeout_seconds must be 0 or more, and not {timeout_seconds}; None waits without limit")
+        self._timeout_seconds = timeout_seconds
+        self._raises_if_lost = raise_if_lost
+        #: The callbacks of `on_lost` for each later acquisition.
+        self._callbacks: list[Callable[[], object]] = []
         #: Called with a sentence if the lock is held by another client for more than a moment.
         self._tell: Callable[[str], object] = partial(client._caller.log.write, "info", "%s")
         self._prefix = queue_prefix(self._name, kind)
@@ -210,14 +131,20 @@ class Lock:
         return self._entry.lease
 
     def on_lost(self, callback: Callable[[], object]) -> None:
-        """Call `callback` if the lock is lost, which means that its lease has expired or its key was deleted."""
-        self.lease.on_lost(callback)
+        """Call `callback` if the lock is lost, which means that its lease has expired or its key was deleted.
+
+        Before `acquire`, this applies to each later acquisition; after it, to the present one. See `Lease.on_lost`.
+        """
+        if self._entry is None:
+            self._callbacks.append(callback)
+        else:
+            self._entry.lease.on_lost(callback)
 
     async def acquire(self, timeout_seconds: float | None = None) -> Fence:
-        """Wait for the lock, without limit by default. With a timeout of 0, acquire it only if it is free.
+        """Wait for the lock. The default timeout is that of `client.lock`. With 0, acquire the lock only if it is free.
 
         The timeout limits how long other clients may hold the lock. If no node responds, the deadline of the client applies.
-        Raises LockTimeout, LockLost, Unavailable.
+        Raises LockTimeout, LockLost, Unavailable, and Refused if other clients use the lock with another limit.
         """
         way_out = "create one with client.lock() for each task or thread"
         if not self._acquiring.acquire(blocking=False):
@@ -225,7 +152,7 @@ class Lock:
         try:
             if self.is_held:
                 raise RuntimeError(f"the lock {self._display_name} is already held with this object: {way_out}")
-            return await self._acquire(timeout_seconds)
+            return await self._acquire(self._timeout_seconds if timeout_seconds is None else timeout_seconds)
         finally:
             self._acquiring.release()
 
@@ -235,12 +162,17 @@ class Lock:
         deadline = None if timeout_seconds is None else driver.seconds() + timeout_seconds
         lease = await self._client.lease(self._ttl_seconds)
         try:
-            value = self._value if self._describe is None else msgspec.json.encode(self._describe())
-            entry = self._entry = QueueEntry(self._client, self._prefix, lease.start_keepalive(), value)
+            value = self._value if self._describe is None else write_holder(self._describe(), self._limit)
+            limit = None if self._describe is None else self._limit
+            entry = self._entry = QueueEntry(self._client, self._prefix, lease.start_keepalive(), value, limit)
             fence = await entry.join()
-            has_waited = await entry.wait_for_turn(fence, deadline, self._waiting)
-            if not lease.is_held:
-                raise LeaseLost("the lease was lost in the meantime")
+            has_waited, waited = entry.must_wait, driver.latch()
+            try:
+                if has_waited and timeout_seconds != 0:
+                    driver.start(partial(self._say_waiting, waited))
+                await entry.wait_for_turn(fence, deadline)
+            finally:
+                waited.set()
         except DeadlineReached as error:
             holder = await self._holder_or_none()
             await self.release()
@@ -257,37 +189,46 @@ class Lock:
             raise
         self._fence = fence
         if has_waited and self._describe is not None:
-            driver.start(partial(self._say_since, fence, lease.id, self._describe()))
+            driver.start(partial(self._say_since, fence, lease, self._describe()))
         lost = "lost the lock %s: its lease has ended, or its key was deleted"
         lease.on_lost(lambda: self._client._caller.log.write("warning", lost, self._display_name))
+        for callback in tuple(self._callbacks):
+            lease.on_lost(callback)
         return fence
 
-    async def _say_since(self, fence: Fence, lease: int, holder: LockHolder) -> None:
+    async def _say_since(self, fence: Fence, lease: Lease, holder: LockHolder) -> None:
         """Store since when the lock is held, after the client had to wait for it. Nothing depends on that."""
-        with suppress(ClientError):
-            is_held = [fence.holds, Compare(fence.key).lease == lease]
-            await self._client.txn(is_held, [Put(fence.key, msgspec.json.encode(holder), lease)])
+        await lease._ended.wait(_BRIEF_SECONDS)
+        if lease.is_held:
+            with suppress(ClientError):
+                is_held = [fence.holds, Compare(fence.key).lease == lease.id]
+                await self._client.txn(is_held, [Put(fence.key, write_holder(holder, self._limit), lease.id)])
 
-    async def holder(self) -> LockHolder | None:
-        """Return who holds the lock, or None if it is free. Clients of hraft 0.1 have not stored who they are."""
-        queue = await _entries(self._client, self._prefix)
-        first = min(queue.values(), key=lambda pair: pair.create_revision, default=None)
-        return None if first is None else read_holder(first.value)
-
-    async def _holder_or_none(self) -> LockHolder | None:
-        """Return who holds the lock, for a message. None if that is unknown."""
-        try:
-            return await self.holder()
-        except ClientError:
-            return None
-
-    async def _waiting(self) -> None:
-        holder = await self._holder_or_none()
-        if holder is not None:
+    async def _say_waiting(self, waited: Latch) -> None:
+        await waited.wait(_MOMENT_SECONDS)
+        holder = None if waited.is_set() else await self._holder_or_none()
+        if holder is not None and not waited.is_set():
             self._tell(f"waiting for the lock {self._display_name}, which is held by {holder}")
 
+    async def holder(self) -> LockHolder | None:
+        """Return who holds the lock, or None if it is free. Of several holders, return the first.
+
+        Clients of hraft 0.1 have not stored who they are.
+        """
+        queue, _ = await read_queue(self._client, self._prefix)
+        return read_holder(queue[0].value) if queue else None
+
+    async def _holder_or_none(self) -> LockHolder | None:
+        """Return who holds the lock, for a message, without reading a long queue. None if that is unknown."""
+        try:
+            page = await self._client.get_many(self._prefix, limit=_MESSAGE_KEYS_COUNT)
+        except ClientError:
+            return None
+        queue = in_order(page.pairs, self._prefix)
+        return read_holder(queue[0].value) if queue else None
+
     async def release(self) -> None:
-        """Release the lock, if it is held."""
+        """Release the lock, if it is held. If the cluster does not respond in time, the client goes on in the background."""
         entry, self._entry, self._fence = self._entry, None, None
         if entry is not None:
             entry.close()
@@ -323,7 +264,19 @@ class Lock:
         return await self.acquire()
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        await self.release()
+        await self._leave(has_failed=kind is not None)
+
+    async def _leave(self, has_failed: bool) -> None:
+        """End a block. Raises LockLost if that was requested, and does not hide another exception."""
+        entry = self._entry
+        is_checked = self._raises_if_lost and not has_failed
+        try:
+            # The lock may have been taken away since the last renewal.
+            if is_checked and entry is not None and not (entry.lease.is_held and await entry.lease._has_key(entry.key)):
+                entry.lease._release(is_lost=True)
+                raise LockLost(f"the lock {self._display_name} was lost before the end of its block")
+        finally:
+            await self.release()
 
 
 # --- elections --------------------------------------------------------------------------------------
@@ -361,14 +314,16 @@ class LeaderElection:
         return self._lock.fence
 
     def on_lost(self, callback: Callable[[], object]) -> None:
-        """Call `callback` if the leadership is lost, but not when it is resigned."""
+        """Call `callback` if the leadership is lost, but not when it is resigned. See `Lock.on_lost`."""
         self._lock.on_lost(callback)
 
     async def campaign(self, value: str | bytes, timeout_seconds: float | None = None) -> Fence:
         """Wait to become the leader, and proclaim `value`. Raises the errors of `Lock.acquire`."""
         if not self._lock.is_held:
             await self._lock.release()
+            callbacks = self._lock._callbacks
             self._lock = Lock(self._client, self._name, self._ttl_seconds, value, _KIND)
+            self._lock._callbacks = callbacks
         return await self._lock.acquire(timeout_seconds)
 
     async def proclaim(self, value: str | bytes) -> None:
@@ -453,7 +408,7 @@ class Observation(AsyncIterator["Incumbent | None"]):
 
 
 async def _entries(client: Client, prefix: bytes) -> dict[bytes, KeyValue]:
-    return {pair.key: pair async for pair in client.items(prefix) if is_entry(pair, prefix)}
+    return {pair.key: pair for pair in (await read_queue(client, prefix))[0]}
 
 
 def _incumbent(candidates: dict[bytes, KeyValue]) -> Incumbent | None:

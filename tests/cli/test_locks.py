@@ -19,9 +19,10 @@ class HeldLock:
     """A lock that is free at once and is never lost."""
 
     lease = SimpleNamespace(ttl_seconds=15.0, remaining_seconds=15.0)
+    fence = Fence(b"job/lock-1", 1)
 
     async def acquire(self, wait_seconds: float | None) -> Fence:
-        return Fence(b"job/lock-1", 1)
+        return self.fence
 
     def on_lost(self, function: Callable[[], None]) -> None:
         pass

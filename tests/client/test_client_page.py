@@ -47,6 +47,17 @@ class PageTests(ClientTestCase):
         self.assertEqual(2, self.cluster.store.count())
         self.assertEqual([], self.cluster.clock.getDelayedCalls())
 
+    def test_a_job(self) -> None:
+        """The bills of each month are sent once."""
+        sent: list[None] = []
+
+        async def send() -> None:
+            sent.append(None)
+
+        for month in ("2027-03", "2027-03", "2027-04"):
+            self.done(self.names["bill"](self.client, month, send))
+        self.assertEqual(2, len(sent))
+
     def test_every_name_of_the_page(self) -> None:
         """The tables name existing calls and errors."""
         text = PAGE.read_text("utf-8")

@@ -14,6 +14,7 @@ from fake_cluster import FakeCluster
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
+from hraft import limits
 from hraft.client.errors import ClientError, LockLost, LockTimeout
 from hraft.client.locks import Lock, this_program
 from hraft.client.transactions import Compare, Fence, Get, Put
@@ -63,6 +64,7 @@ class LockTests(ClientTestCase):
         self.assertEqual([f"waiting for the lock 'jobs', which is held by {holder}"], told)
         self.done(first.release())
         fence = self.successResultOf(waiting)
+        self.cluster.advance(0.1)
         self.assertEqual(100.0, self.done(first.holder()).since_seconds)
         self.assertEqual(fence, second.fence)
         self.done(second.put("a", "1"))
@@ -131,6 +133,8 @@ class LockTests(ClientTestCase):
         """A release between reading two pages of the queue is not missed."""
         *earlier, last = self.locks(4)
         acquiring = [self.begin(lock.acquire()) for lock in earlier]
+        self.patch(limits, "PAGE_KEYS_COUNT", 3)
+        self.cluster.index += 1000  # After a pause, a client that joins reads the whole queue.
         answer = self.cluster.answer
 
         def leaving(received: Any) -> Any:
@@ -286,7 +290,7 @@ class LockTests(ClientTestCase):
             self.cluster.down.update(self.cluster.nodes)
             return late.addCallback(lambda _: answer)
 
-        self.cluster.faults.extend([self.cluster.passed] * 3 + [answer_late])
+        self.cluster.faults.extend([self.cluster.passed] * 2 + [answer_late])
         acquiring = self.begin(lock.acquire(timeout_seconds))
         self.cluster.advance(1.5, step=0.1)
         late.callback(None)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from datetime import datetime, timezone
 from pathlib import Path
 from typing import Any
 
@@ -40,12 +41,16 @@ class RecipeTests(ClientTestCase):
         self.assertEqual([], self.done(self.names["addresses"](other, "web")))
 
     def test_a_cron_job(self) -> None:
-        """One machine is the first in each period, and old keys are deleted."""
-        machines = [self.new_client() for _ in range(3)]
-        for period in ("2026-12-30", "2026-12-31"):
-            firsts = [self.done(self.names["is_first"](machine, "backup", period)) for machine in machines]
-            self.assertEqual([True, False, False], firsts)
-        self.assertEqual(1, self.cluster.store.count())
+        """Each day runs once, also if a machine is late, and the job has one key."""
+        days: list[str] = []
+
+        async def work(day: str) -> None:
+            days.append(day)
+
+        for number in (30, 30, 31, 30):
+            due = datetime(2026, 12, number, 3, tzinfo=timezone.utc)
+            self.done(self.names["run_daily"](self.new_client(), "backup", due, work))
+        self.assertEqual((["2026-12-30", "2026-12-31"], 1), (days, self.cluster.store.count()))
 
     def test_an_election(self) -> None:
         """One worker does the steps. When it loses the leadership, the other one continues."""

@@ -103,7 +103,7 @@ RECIPES = (
     bug(
         "C13a",
         "any key below the name of a lock is treated as a waiting client",
-        "client/locks",
+        "client/lock_queue",
         'return pair is not None and pair.lease is not None and pair.key == prefix + b"%016x" % pair.lease',
         "return pair is not None",
         unseen=_NO_CLIENT,
@@ -111,7 +111,7 @@ RECIPES = (
     bug(
         "C13b",
         "the holder of a lock does not notice that its key was deleted",
-        "client/locks",
+        "client/lock_queue",
         "        self.lease._key = self.key\n",
         "",
         unseen=_NO_CLIENT,

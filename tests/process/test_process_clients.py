@@ -46,17 +46,12 @@ def test_a_program_survives_its_leader(cluster: Cluster, program: str) -> None:
 
 
 def test_recipes(cluster: Cluster) -> None:
-    """The first program and the crontab line of the page run as printed. Only the first machine runs the job."""
+    """The first program of the page runs as printed. test_process_once.py runs the recipe for cron."""
     node = cluster.node().start().wait_until_started()
     environment = {**cluster.environment, "HRAFT_ENDPOINTS": f"http://{node.http_address}"}
     run = functools.partial(subprocess.run, env=environment, capture_output=True, text=True, timeout=PATIENCE_SECONDS)
     program = run([sys.executable, "-c", examples("recipes.md")[0]])
     assert (program.returncode, program.stdout) == (0, "None\n"), program.stderr
-    [line] = re.findall(r"^    0 3 \* \* \*  (hraft put .+)$", (DOCS / "recipes.md").read_text("utf-8"), re.MULTILINE)
-    job = line.replace("\\%", "%").replace("/usr/local/bin/backup", "echo done")
-    job = job.replace("hraft ", f"{sys.executable} -m hraft ", 1)
-    assert ["done" in run(["sh", "-c", job]).stdout for _ in range(3)] == [True, False, False]
-    assert "the key exists" in run(["sh", "-c", job]).stderr
 
 
 @pytest.mark.scenario("C1")

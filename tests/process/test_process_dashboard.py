@@ -205,6 +205,26 @@ def test_o22_locks_and_leases(cluster: Cluster, browser: Any) -> None:
 
 
 @pytest.mark.scenario("O22")
+def test_o22_a_lock_with_several_holders(cluster: Cluster, browser: Any) -> None:
+    """Each holder has a row, and can lose the lock to the client that waits."""
+    [node] = cluster.start(1)
+    for number in range(1, 5):
+        lease = node.ask("POST", "/v1/leases", b'{"ttl":600}').json()["id"]
+        holder = {"host": f"web{number}", "user": "ada", "program": "render", "process_id": 7, "limit": 3}
+        node.ask("PUT", f"/v1/kv/jobs%2Flock-{lease:016x}?lease={lease}", json.dumps(holder).encode())
+    looker = DashboardTab(browser, node.http_address)
+    looker.page.click("#to-locks")
+    looker.wait_for("#lock-list", "ada on web3")
+    assert ["jobs limit 3"] * 3 == looker.page.locator("#lock-list th").all_text_contents()
+    looker.picture("semaphore")
+    for _ in range(2):
+        looker.page.click("#lock-list button[aria-label*=web2]")
+    looker.wait_for("#lock-list", "ada on web4")
+    assert "web2" not in looker.page.inner_text("#lock-list")
+    assert ([], []) == (looker.complaints, looker.foreign)
+
+
+@pytest.mark.scenario("O22")
 def test_o22_a_leader_is_killed(cluster: Cluster, browser: Any) -> None:
     """Another node shows the new leader, and that one member is down. The page of the killed node links to the others."""
     cluster.start(3, *PATIENT)

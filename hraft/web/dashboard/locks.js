@@ -81,9 +81,10 @@ export class Locks {
     end.append(button);
     const update = (found) => {
       lock = found;
-      const { host, user, program, process_id: process, since_seconds: seconds, description } = found.holder;
+      const { host, user, program, process_id: process, since_seconds: seconds, description, limit } = found.holder;
       const shown = shownKey({ key: found.name, key_base64: found.name_base64 });
-      name.replaceChildren(shown, ...(found.kind === 'election' ? [' ', make('span', { className: 'tag', textContent: 'election' })] : []));
+      const tag = found.kind === 'election' ? 'election' : limit > 1 ? `limit ${number(limit)}` : '';
+      name.replaceChildren(shown, ...(tag ? [' ', make('span', { className: 'tag', textContent: tag })] : []));
       const about = [description, program, `process ${process}`].filter(Boolean).join(', ');
       holder.replaceChildren(...(host
         ? [`${visible(user)} on ${visible(host)}`, make('div', { className: 'quiet', textContent: visible(about) })]
@@ -91,7 +92,7 @@ export class Locks {
       say(since, seconds > 0 && seconds < 253402300800 ? new Date(seconds * 1000).toLocaleString('en-GB') : 'unknown');
       say(waiting, found.waiting_count ? countOf(found.waiting_count, 'client', 'clients') : 'none');
       button.hidden = !this.rights.mayWrite(found);
-      button.setAttribute('aria-label', `Take away ${shown}`);
+      button.setAttribute('aria-label', `Take away ${shown}${limit > 1 ? ` from ${visible(user)} on ${visible(host)}, process ${process}` : ''}`);
     };
     return { element: make('tr', {}, name, holder, since, waiting, end), update };
   }

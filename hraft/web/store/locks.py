@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, TypeAlias
 
 import msgspec
 from klein import Klein
@@ -14,19 +14,24 @@ from hraft.http.turns import Steps
 from hraft.kv.commands import prefix_end
 from hraft.kv.encoding import Base64, Text, split
 from hraft.kv.store import KeyValueStore
-from hraft.lock_keys import Kind, LockHolder, lock_of, read_holder
+from hraft.lock_keys import Kind, LockHolder, holders_count, lock_of, read_holder
 from hraft.web.bodies import STEP_RECORDS_COUNT, KeyDocument, encoded_items, json_response
 from hraft.web.parameters import PREFIX, Number, QueryParameters
 from hraft.web.permissions import READER, Keys
 from hraft.web.plans import FRESHNESS, Plan, Read, freshness
 from hraft.web.routing import Endpoint
 
-LIMIT: Final = Number("limit", "maximum number of locks", lowest=1, highest=limits.PAGE_KEYS_DEFAULT_COUNT)
+LIMIT: Final = Number("limit", "maximum number of holders", lowest=1, highest=limits.PAGE_KEYS_DEFAULT_COUNT)
 _LIST: Final = QueryParameters((PREFIX, LIMIT, *FRESHNESS))
+#: The create_revision, the key and the lease of a client in the queue for a lock.
+_Entry: TypeAlias = tuple[int, bytes, int]
 
 
 class LockDocument(KeyDocument, kw_only=True):
-    """A lock or an election that a client has won. `key` is the key of the holder, and `fence` its create_revision."""
+    """A holder of a lock, or the winner of an election. `key` is the key of the holder, and `fence` its create_revision.
+
+    A lock with a limit has one document for each holder, all with the same `waiting_count`.
+    """
 
     name: Text
     name_base64: Base64 = UNSET
@@ -38,7 +43,7 @@ class LockDocument(KeyDocument, kw_only=True):
 
 
 class LocksDocument(msgspec.Struct):
-    """The first locks in the order of their names. `count` is the number of all locks with the prefix."""
+    """The first holders, ordered by the names of their locks. `count` is the number of all holders of locks with the prefix."""
 
     locks: list[LockDocument]
     count: int
@@ -68,8 +73,7 @@ class LockApi:
 def _listed(store: KeyValueStore, prefix: bytes, limit: int) -> Steps[Response]:
     """Render the locks. The store may change between two steps, so a lock may already have another holder."""
     revision = store.revision
-    #: The create_revision, the key and the lease of each client in the queue for a lock.
-    queues: dict[tuple[bytes, Kind], list[tuple[int, bytes, int]]] = {}
+    queues: dict[tuple[bytes, Kind], list[_Entry]] = {}
     seen_count = 0
     for lease in store.leases_after(0):
         found = store.lease(lease)
@@ -81,14 +85,25 @@ def _listed(store: KeyValueStore, prefix: bytes, limit: int) -> Steps[Response]:
             seen_count += 1
             if seen_count % STEP_RECORDS_COUNT == 0:
                 yield
-    documents = (_document(store, *lock, queues[lock]) for lock in sorted(queues)[:limit])
-    locks = yield from encoded_items(documents)
-    return json_response(LocksDocument(locks, len(queues), revision))
+    holders: list[tuple[bytes, Kind, int, _Entry]] = []
+    for name, kind in sorted(queues):
+        queue = sorted(queues[name, kind])
+        count = 1 if kind == "election" or len(queue) == 1 else holders_count(_value(store, key) for _, key, _ in queue)
+        for entry in queue[:count]:
+            holders.append((name, kind, len(queue) - count, entry))
+            if len(holders) % STEP_RECORDS_COUNT == 0:
+                yield
+    locks = yield from encoded_items(_document(store, *holder) for holder in holders[:limit])
+    return json_response(LocksDocument(locks, len(holders), revision))
 
 
-def _document(store: KeyValueStore, name: bytes, kind: Kind, queue: list[tuple[int, bytes, int]]) -> LockDocument:
-    fence, key, lease = min(queue)
+def _value(store: KeyValueStore, key: bytes) -> bytes:
     record = store.get(key)
+    return b"" if record is None else record.value
+
+
+def _document(store: KeyValueStore, name: bytes, kind: Kind, waiting_count: int, entry: _Entry) -> LockDocument:
+    fence, key, lease = entry
     text, base64 = split(key)
     name_text, name_base64 = split(name)
     return LockDocument(
@@ -99,6 +114,6 @@ def _document(store: KeyValueStore, name: bytes, kind: Kind, queue: list[tuple[i
         kind=kind,
         fence=fence,
         lease=lease,
-        holder=read_holder(b"" if record is None else record.value),
-        waiting_count=len(queue) - 1,
+        holder=read_holder(_value(store, key)),
+        waiting_count=waiting_count,
     )

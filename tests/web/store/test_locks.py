@@ -8,7 +8,7 @@ import msgspec
 from web_doubles import WireTestCase
 
 from hraft.kv.commands import Put, Set, Transaction
-from hraft.lock_keys import LockHolder
+from hraft.lock_keys import LockHolder, write_holder
 
 ADA = LockHolder("web1", "ada", "backup.sh", 4711, 7.0, "")
 
@@ -36,6 +36,15 @@ class LocksTests(WireTestCase):
         self.assertEqual(("worker-7", 0), (election["holder"]["description"], election["waiting_count"]))
         record = self.answered(200, "GET", f"/v1/kv/{lock['key']}")
         self.assertEqual(record["create_revision"], lock["fence"])
+
+    def test_each_holder_of_a_lock_with_a_limit(self) -> None:
+        """A client with another limit, such as one of hraft 0.2, waits, and so do all behind it."""
+        shared = write_holder(ADA, 3)
+        leases = [self.take("a", value=shared) for _ in range(5)]
+        self.assertEqual([(lease, 2) for lease in leases[:3]], [(each["lease"], each["waiting_count"]) for each in self.locks()])
+        for value in (shared, b"", shared):
+            self.take("b", value=value)
+        self.assertEqual([(3, 2)], [(each["holder"]["limit"], each["waiting_count"]) for each in self.locks("prefix=b")])
 
     def test_the_count_includes_locks_beyond_the_limit(self) -> None:
         """The count is that of all locks with the prefix."""

@@ -1,0 +1,44 @@
+"""The periods and arguments of `hraft once`. tests/process/test_process_once.py runs commands."""
+
+from __future__ import annotations
+
+from datetime import datetime, timezone
+
+import pytest
+from cli_doubles import run
+
+from hraft.cli.once import present_period
+
+
+@pytest.mark.parametrize(
+    ("every", "expected"),
+    [
+        ("10s", "2027-03-04T13:47:50Z"),
+        ("15m", "2027-03-04T13:45:00Z"),
+        ("6h", "2027-03-04T12:00:00Z"),
+        ("1d", "2027-03-04T00:00:00Z"),
+        ("1w", "2027-03-01T00:00:00Z"),
+    ],
+)
+def test_the_period_is_the_beginning_of_the_interval(every, expected):
+    """All intervals have the same form, so a job can change its interval."""
+    assert expected == present_period(every, datetime(2027, 3, 4, 13, 47, 59, 999_000, timezone.utc).timestamp)
+
+
+@pytest.mark.parametrize(
+    ("words", "advice"),
+    [
+        (("a", "--", "true"), "either --every"),
+        (("a", "--every", "1d", "--period", "1", "--", "true"), "either --every"),
+        (("a", "--every", "0d", "--", "true"), "15m or 1d"),
+        (("a", "--every", "daily", "--", "true"), "15m or 1d"),
+        (("a", "--period", "10:00", "--", "true"), "begin with the year"),
+        (("", "--period", "1", "--", "true"), "empty"),
+        (("a", "--period", "1"), "COMMAND"),
+        (("a", "--period", "1", "no-such-program"), "not found"),
+    ],
+)
+def test_wrong_arguments(words, advice):
+    """They are refused before any request, with the way out."""
+    result, _ = run(None, "once", *words)
+    assert (2, True) == (result.exit_code, advice in result.stderr)

@@ -1,0 +1,173 @@
+"""Long queues, and locks with several holders."""
+
+from __future__ import annotations
+
+import json
+from random import Random
+
+from client_cases import ClientTestCase
+from fake_cluster import Stream
+from twisted.internet.defer import Deferred
+
+from hraft.client.errors import LockLost, LockTimeout, Refused
+from hraft.kv.commands import DeleteRange, GrantLease, Put, RevokeLease, Transaction
+
+
+class QueueTestCase(ClientTestCase):
+    def queue(self, count, limit=1, **options):
+        """Return locks that have joined one after the other."""
+        locks = [self.client.lock("jobs", limit=limit, ttl_seconds=9000, **options) for _ in range(count)]
+        streams = []
+        for lock in locks:
+            self.begin(lock.acquire())
+            streams += self.cluster.streams
+            self.cluster.streams.clear()  # The fake cluster would visit all watches for each later join.
+        for stream in streams:
+            stream.since = self.cluster.store.revision
+        self.cluster.streams += streams
+        return locks
+
+    def holders(self, locks):
+        return [number for number, lock in enumerate(locks) if lock.is_held]
+
+
+class CostTests(QueueTestCase):
+    def cost(self, action):
+        """Return the requests, log entries and received bytes of an action. Each number counts as one byte."""
+        received, answer, send = [], self.cluster.answer, Stream.send
+        requests_count, index = len(self.cluster.received), self.cluster.index
+
+        def answered(request):
+            response = answer(request)
+            received.append(response.body)
+            return response
+
+        self.cluster.answer = answered
+        patch = self.patch(Stream, "send", lambda it, line: (received.append(json.dumps(line).encode()), send(it, line)))
+        action()
+        patch.restore()
+        del self.cluster.answer
+        size_bytes = len(b"".join(received).translate(None, b"0123456789"))
+        return len(self.cluster.received) - requests_count, self.cluster.index - index, size_bytes
+
+    def costs(self, waiters_count, limit):
+        """Return the costs of joining at the end, and of three hand-overs."""
+        self.setUp()
+        self.cluster.clock._sortCalls = lambda: None  # No time passes, and sorting thousands of timers is slow.
+        locks = self.queue(limit + waiters_count, limit)
+        joined = self.cost(lambda: self.queue(1, limit))
+        handed = [self.cost(lambda lock=lock: self.done(lock.release())) for lock in locks[:3]]
+        self.assertEqual(list(range(3, 3 + limit)), self.holders(locks))
+        return joined, handed
+
+    def test_a_hand_over_costs_the_same_with_10_and_1000_waiters(self):
+        """Each waiter that reads the whole queue makes its cost quadratic."""
+        for limit in (1, 3):
+            (_, few), (joined, some), (joined_late, many) = (self.costs(count, limit) for count in (10, 100, 1000))
+            self.assertEqual([each[:2] for each in few], [each[:2] for each in many])
+            self.assertEqual(joined[:2], joined_late[:2])
+            for (*_, few_bytes), (*_, many_bytes) in zip([*few, *some, joined], [*many, *many, joined_late], strict=True):
+                self.assertLess(many_bytes, few_bytes * 1.05)  # Ids of leases can have more letters.
+
+    def test_the_message_of_a_waiter_does_not_read_the_queue(self):
+        """All waiters say after a second who holds the lock."""
+        self.queue(100)
+        requests_count, entries_count, size_bytes = self.cost(lambda: self.cluster.advance(2))
+        self.assertEqual((99, 0), (requests_count, entries_count))
+        self.assertLess(size_bytes, 99 * 3000)
+
+
+class LimitTests(QueueTestCase):
+    def join_as_release_2(self):
+        """Add a client that has no limit, and return its lease."""
+        lease = self.cluster.apply(GrantLease(9000)).lease
+        self.cluster.apply(Transaction((), (Put(b"jobs/lock-%016x" % lease, b'{"host":"old"}', lease),), ()))
+        return lease
+
+    def test_a_slow_holder_delays_no_other_client(self):
+        """The others pass in the order of their arrival, each with its own fence."""
+        locks = self.queue(30, limit=3)
+        fences = []
+        for number in range(2, 30):
+            self.assertEqual([0, 1, number], self.holders(locks))
+            fences.append(locks[number].fence.revision)
+            self.done(locks[number].release())
+        self.assertEqual(sorted(set(fences)), fences)
+
+    def test_a_holder_that_has_not_noticed_its_turn(self):
+        """A client that has died while it waited takes one place, and no more."""
+        locks = self.queue(6, limit=2)
+        [stream] = [each for each in self.cluster.streams if each.end == locks[1]._entry.key + b"\0"]
+        stream.transport.is_paused = True
+        for number in (0, 1):
+            self.done(locks[number].release())
+        self.assertEqual([3], self.holders(locks))
+
+    def test_departures_in_any_order(self):
+        """The first `limit` clients hold the lock, also after pauses, and if leases are older than those ahead of them."""
+        for seed in range(10):
+            self.setUp()
+            self._churn(Random(seed))
+
+    def _churn(self, random):
+        limit, queue, delayed = random.choice((1, 2, 5)), [], []
+        for _ in range(150):
+            what = random.randrange(10)
+            if what < 5:
+                lock, gate = self.new_client(idempotent=False).lock("jobs", limit=limit), Deferred()
+                later = lambda received, gate=gate: gate.addCallback(lambda _: self.cluster.answer(received))  # noqa: E731
+                self.cluster.faults.extend([self.cluster.passed, later])
+                delayed.append((lock, gate, self.begin(lock.acquire()).addErrback(lambda _: None)))
+                self.cluster.index += random.choice((0, 0, 0, 500))
+            while delayed and random.random() < 0.4:
+                lock, gate, _ = delayed.pop(random.randrange(len(delayed)))
+                gate.callback(None)
+                queue.append(lock)
+            if what > 5 and queue:
+                self.done(queue.pop(random.choice((0, random.randrange(len(queue))))).release())
+            self.assertEqual(list(range(min(limit, len(queue)))), self.holders(queue))
+
+    def test_each_holder_has_its_own_fence_for_writes(self):
+        """A holder that has lost its place cannot write, and the others can."""
+        locks = self.queue(4, limit=3)
+        self.cluster.apply(Transaction((), (DeleteRange(locks[1].fence.key),), ()))
+        self.fails(LockLost, locks[1].put("a", "lost"))
+        for number in (0, 2, 3):
+            self.assertTrue(self.done(locks[number].put("a", "held")).succeeded)
+
+    def test_clients_that_disagree_about_the_limit(self):
+        """The newcomer gets an error with both limits, and leaves nothing behind, however long the queue is."""
+        for used, wanted in ((3, 1), (1, 3), (3, 2), (2, 3)):
+            for count in (1, 20):
+                for pause_count in (0, 1000):
+                    self.setUp()
+                    self.queue(count, used, description="x" * 20_000)
+                    self.cluster.index += pause_count
+                    error = self.fails(Refused, self.client.lock("jobs", limit=wanted).acquire())
+                    self.assertEqual(("different_limit", count), (error.code, self.cluster.store.leases_count))
+                    self.assertIn(f"'jobs' is in use with a limit of {used}, and not {wanted}", error.detail)
+
+    def test_a_client_without_a_limit_is_never_passed(self):
+        """It gets the lock when all ahead of it have left, and believes that it is alone."""
+        [first] = self.queue(1, limit=3)
+        old = self.join_as_release_2()
+        behind = self.queue(5, limit=3)
+        self.assertEqual([], self.holders(behind))
+        self.done(first.release())
+        self.assertEqual([], self.holders(behind))
+        self.fails(Refused, self.client.lock("jobs", limit=3).acquire())
+        self.cluster.apply(RevokeLease(old))
+        self.assertEqual([0, 1, 2], self.holders(behind))
+
+    def test_a_timeout(self):
+        """A free place is taken without waiting."""
+        self.queue(2, limit=3)
+        self.done(self.client.lock("jobs", limit=3).acquire(0))
+        self.fails(LockTimeout, self.client.lock("jobs", limit=3).acquire(0))
+
+    def test_wrong_arguments(self):
+        """They are refused where the lock is created."""
+        for options in ({"limit": 0}, {"limit": 1001}, {"timeout_seconds": -1}, {"timeout_seconds": float("nan")}):
+            self.assertRaises(ValueError, self.client.lock, "jobs", **options)
+        for options in ({"limit": "3"}, {"limit": True}, {"timeout_seconds": "3"}):
+            self.assertRaises(TypeError, self.client.lock, "jobs", **options)

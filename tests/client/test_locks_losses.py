@@ -1,0 +1,136 @@
+"""The loss of a lock reaches the program, and its release reaches the cluster."""
+
+from __future__ import annotations
+
+from client_cases import ClientTestCase
+from twisted.internet.defer import CancelledError
+from twisted.internet.task import deferLater
+
+from hraft.client.errors import LockLost, LockTimeout
+from hraft.kv.commands import Delete, RevokeLease, Set
+
+
+class BlockTests(ClientTestCase):
+    async def block(self, action, **options):
+        lock = self.client.lock("jobs", **options)
+        async with lock:
+            action(lock)
+
+    def test_a_block_does_not_wait_for_ever(self):
+        """The timeout of `acquire` comes before that of the lock."""
+        self.done(self.new_client().lock("jobs").acquire())
+        waiting = self.begin(self.block(id, timeout_seconds=10))
+        self.cluster.advance(9.5)
+        self.assertNoResult(waiting)
+        self.cluster.advance(1)
+        self.failureResultOf(waiting, LockTimeout)
+        self.fails(LockTimeout, self.client.lock("jobs", timeout_seconds=10).acquire(0))
+
+    def test_a_block_whose_lock_was_lost(self):
+        """It fails, if that was requested, even if the client has not noticed the loss yet."""
+        for lose in (
+            lambda lock: self.cluster.apply(RevokeLease(lock.lease.id)),
+            lambda lock: self.cluster.apply(Delete(lock.fence.key)),
+            lambda lock: self.cluster.apply(Set(lock.fence.key, b"")),
+            lambda lock: lock.lease._release(is_lost=True),
+        ):
+            self.done(self.block(lose))
+            self.fails(LockLost, self.block(lose, raise_if_lost=True))
+            self.assertEqual(0, self.cluster.store.leases_count)
+
+    def test_what_is_no_loss(self):
+        """An early release is none, and the program's own exception is not replaced."""
+        self.done(self.block(id, raise_if_lost=True))
+        self.done(self.block(lambda lock: self.done(lock.release()), raise_if_lost=True))
+        self.fails(ZeroDivisionError, self.block(lambda lock: (lock.lease._release(is_lost=True), 1 / 0), raise_if_lost=True))
+
+
+class CallbackTests(ClientTestCase):
+    def lose(self, fence):
+        self.cluster.apply(Delete(fence.key))
+        self.cluster.advance(7)
+
+    def test_a_callback_before_the_block(self):
+        """It applies to each acquisition, and one in the block only to that."""
+        told = []
+        lock, election = self.client.lock("jobs"), self.client.elect("jobs")
+        for holder, acquire in ((lock, lock.acquire), (election, lambda: election.campaign("me"))):
+            holder.on_lost(lambda: told.append("before"))
+            for _ in range(2):
+                fence = self.done(acquire())
+                holder.on_lost(lambda: told.append("within"))
+                self.lose(fence)
+        self.assertEqual(["before", "within"] * 4, told)
+
+    def test_callbacks_that_fail_or_wait(self):
+        """All are called and awaited, and their errors are logged."""
+        told, logged = [], []
+        self.client._caller.log.write = lambda level, *_: logged.append(level)
+
+        async def slow():
+            await deferLater(self.cluster.clock, 1)
+            told.append("slow")
+            raise KeyError
+
+        lock = self.client.lock("jobs")
+        for callback in (lambda: 1 / 0, slow, lambda: told.append("last")):
+            lock.on_lost(callback)
+        self.lose(self.done(lock.acquire()))
+        self.assertEqual((["last", "slow"], ["warning", "exception", "exception"]), (told, logged))
+
+    def test_an_outage_during_the_check_of_the_key(self):
+        """The callback is not delayed by a read that waits for the deadline of the client."""
+        lock, told = self.client.lock("jobs", ttl_seconds=6), []
+        lock.on_lost(lambda: told.append(self.cluster.clock.seconds()))
+        self.done(lock.acquire())
+        self.cluster.faults.extend([self.cluster.passed, *[self.cluster.hang] * 99])
+        self.cluster.advance(9, step=0.125)
+        self.assertEqual([8.0], told)
+
+
+class ReleaseTests(ClientTestCase):
+    def held(self):
+        lock = self.client.lock("jobs", ttl_seconds=9000)
+        self.done(lock.acquire())
+        return lock
+
+    def test_a_release_is_repeated(self):
+        """Otherwise all other clients wait for the end of its lease. The caller does not wait for that."""
+        for broken in (self.cluster.stopped, self.cluster.down):
+            lock = self.held()
+            broken.update(self.cluster.nodes)
+            self.done(lock.release(), seconds=2.5)
+            self.cluster.advance(300)
+            broken.clear()
+            self.cluster.advance(15)
+            self.assertEqual((0, []), (self.cluster.store.leases_count, self.cluster.clock.getDelayedCalls()))
+
+    def test_a_release_that_is_cancelled(self):
+        """The task ends at once, and the release goes on."""
+        lock = self.held()
+        self.cluster.stopped.update(self.cluster.nodes)
+        releasing = self.begin(lock.release())
+        self.cluster.stopped.clear()
+        releasing.cancel()
+        self.failureResultOf(releasing, CancelledError)
+        self.assertEqual(0, self.cluster.store.leases_count)
+
+    def test_a_lease_that_has_outlived_its_loss(self):
+        """After an outage, a new leader starts the time of the lease again."""
+        lock = self.client.lock("jobs", ttl_seconds=5)
+        self.done(lock.acquire())
+        self.cluster.deadlines.clear()
+        self.cluster.down.update(self.cluster.nodes)
+        self.cluster.advance(10)
+        self.done(lock.release())
+        self.cluster.down.clear()
+        self.cluster.advance(3)
+        self.assertEqual(0, self.cluster.store.count())
+
+    def test_the_repetitions_end_with_the_client(self):
+        """No timer remains. The lease then expires by itself."""
+        lock = self.held()
+        self.cluster.down.update(self.cluster.nodes)
+        self.done(lock.release(), seconds=3)
+        self.done(self.client.close(), seconds=3)
+        self.assertEqual([], self.cluster.clock.getDelayedCalls())

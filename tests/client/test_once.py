@@ -1,0 +1,94 @@
+"""Jobs that run once for each period."""
+
+from __future__ import annotations
+
+from client_cases import ClientTestCase
+from twisted.internet.defer import CancelledError, Deferred
+
+from hraft.client.errors import LockLost, LockTimeout, Refused
+from hraft.kv.commands import RevokeLease
+
+
+class OnceTests(ClientTestCase):
+    def setUp(self):
+        super().setUp()
+        #: The period of each run that has begun, and the Deferred that ends it.
+        self.runs = []
+
+    async def job(self, period, client=None, is_slow=True, **options):
+        async with (client or self.new_client()).once("mail", period, **options) as is_mine:
+            if is_mine and is_slow:
+                self.runs.append((period, Deferred()))
+                await self.runs[-1][1]
+        return is_mine
+
+    def ran(self, *periods):
+        return [self.done(self.job(period, is_slow=False)) for period in periods]
+
+    def test_the_others_wait_until_the_period_is_done(self):
+        """One key remains."""
+        first, *others = (self.begin(self.job("2027-03")) for _ in range(20))
+        self.cluster.advance(100)
+        self.assertNoResult(others[0])
+        self.runs[0][1].callback(None)
+        self.assertEqual([True] + [False] * 19, [self.successResultOf(each) for each in (first, *others)])
+        self.assertEqual([(b"mail/once", b"2027-03")], [(key, record.value) for key, record in self.cluster.store.range()])
+        self.assertEqual((0, []), (self.cluster.store.leases_count, self.cluster.clock.getDelayedCalls()))
+
+    def test_the_next_client_takes_over_after_a_failure(self):
+        """Neither an exception nor a cancellation marks the period as done."""
+        failing, cancelled, succeeding, last = (self.begin(self.job("1")) for _ in range(4))
+        self.runs[0][1].errback(KeyError())
+        self.failureResultOf(failing, KeyError)
+        cancelled.cancel()
+        self.failureResultOf(cancelled, CancelledError)
+        self.runs[2][1].callback(None)
+        self.assertEqual((True, False, 3), (self.successResultOf(succeeding), self.successResultOf(last), len(self.runs)))
+
+    def test_the_next_client_takes_over_from_a_dead_machine(self):
+        """Its lease expires."""
+        self.begin(self.job("1", self.client))
+        second = self.begin(self.job("1"))
+        self.client._caller.stop_background_tasks()
+        self.cluster.advance(16)
+        self.runs[1][1].callback(None)
+        self.assertTrue(self.successResultOf(second))
+
+    def test_a_client_that_was_replaced_marks_nothing(self):
+        """It would set the latest period back, and the later one would run again."""
+        paused, later = self.begin(self.job("1")), self.begin(self.job("2"))
+        self.cluster.apply(RevokeLease(self.cluster.store.leases_after(0)[0]))
+        self.runs[1][1].callback(None)
+        self.runs[0][1].callback(None)
+        self.assertIn("may run again", str(self.failureResultOf(paused, LockLost).value))
+        self.assertEqual((True, [False]), (self.successResultOf(later), self.ran("2")))
+
+    def test_a_waiting_client_that_has_lost_its_place(self):
+        """It joins again, since it may have to take over."""
+        first, second = self.begin(self.job("1")), self.begin(self.job("1"))
+        self.cluster.apply(RevokeLease(self.cluster.store.leases_after(0)[1]))
+        self.cluster.advance(10)
+        self.runs[0][1].errback(KeyError())
+        self.failureResultOf(first, KeyError)
+        self.runs[1][1].callback(None)
+        self.assertTrue(self.successResultOf(second))
+
+    def test_a_timeout(self):
+        """A client that cannot wait gets an error, and not False: the period is not done."""
+        self.begin(self.job("1"))
+        self.fails(LockTimeout, self.job("1", timeout_seconds=3), seconds=3.5)
+
+    def test_a_late_machine_repeats_nothing(self):
+        """Numbers are compared as numbers."""
+        periods = "2027-3-9", "2027-3-10", "2027-3-9", "2027-03-10", "2026-12-31", "2028-1-1"
+        self.assertEqual([True, True, False, False, False, True], self.ran(*periods))
+
+    def test_periods_without_an_order(self):
+        """After 23:59, the job would never run again."""
+        for period in ("", "Monday", "10:00", "31.12.2027", "3/1/2027", "2027\n", "1" * 201):
+            self.assertRaises(ValueError, self.client.once, "mail", period)
+        self.assertRaises(TypeError, self.client.once, "mail", 2027)
+        self.assertRaises(ValueError, self.client.once, "", "1")
+        self.assertEqual([True], self.ran("2027-Mar"))
+        for period in ("2027-Apr", "2027-04", "2028"):
+            self.assertEqual("different_period", self.fails(Refused, self.job(period)).code)
