@@ -13,10 +13,11 @@ from dataclasses import dataclass
 from random import Random
 
 from benchmarks.endurance.checks import Holder, Violation
-from benchmarks.endurance.driver import TTL_SECONDS, Held, LeaseGone, Record
+from benchmarks.endurance.driver import TTL_SECONDS, Failed, Held, LeaseGone, Record
 from benchmarks.endurance.workload import Workload
 
 _LOCKS_COUNT = 4
+_HOLDERS_COUNT = 3
 
 
 @dataclass(frozen=True)
@@ -98,4 +99,35 @@ async def lock(worker: Worker) -> None:
             await load.until_done("a release", held.release)
 
 
-CALLS: tuple[Callable[[Worker], Awaitable[None]], ...] = (write_and_read, cancel, watch, lease, lock)
+async def semaphore(worker: Worker) -> None:
+    """A lock with a limit has no more holders than that, and each has its own fence."""
+    load, name = worker.load, f"semaphores/{worker.stage}"
+
+    async def acquire() -> tuple[float, Held | None]:
+        return time.monotonic(), await load.driver.semaphore(name, _HOLDERS_COUNT)
+
+    began_seconds, held = await load.until_done("a semaphore", acquire)
+    if held is not None:
+        with load.locks.shared(
+            name, _HOLDERS_COUNT, Holder(worker.key, held.fence, began_seconds + TTL_SECONDS), time.monotonic()
+        ):
+            await load.write(worker.name, worker.value_bytes)
+        await load.until_done("a release", held.release)
+
+
+async def once(worker: Worker) -> None:
+    """A period is done once, and a worker that is late repeats none."""
+    load, job = worker.load, f"jobs/{worker.stage}"
+    latest = load.locks.latest_period(job)
+    period = max(1, latest + worker.random.choice((-1, 0, 1, 1)))
+    held = await load.until_done("a job", lambda: load.driver.once(job, period))
+    if held is not None:
+        if period <= latest:
+            raise Violation(f"repeated job: the period {period} of {job} began after {latest} was done")
+        await load.write(worker.name, worker.value_bytes)
+        with suppress(Failed):  # Then it may run again.
+            await held.release()
+            load.locks.period_done(job, period)
+
+
+CALLS: tuple[Callable[[Worker], Awaitable[None]], ...] = (write_and_read, cancel, watch, lease, lock, semaphore, once)

@@ -93,7 +93,13 @@ class Locks:
     def __init__(self) -> None:
         self._holders: dict[str, Holder] = {}
         self._fences: dict[str, int] = {}
+        self._sharers: dict[str, list[Holder]] = {}
+        #: The latest period of each job that was acknowledged as done.
+        self._periods: dict[str, int] = {}
+        self._done: set[tuple[str, int]] = set()
         self.holds_count = 0
+        self.shared_count = 0
+        self.periods_count = 0
 
     @contextmanager
     def held(self, lock: str, holder: Holder, now_seconds: float) -> Iterator[None]:
@@ -111,6 +117,31 @@ class Locks:
         finally:
             if self._holders.get(lock) is holder:
                 del self._holders[lock]
+
+    @contextmanager
+    def shared(self, lock: str, limit: int, holder: Holder, now_seconds: float) -> Iterator[None]:
+        """Record one of up to `limit` holders during the block."""
+        sharers = self._sharers.setdefault(lock, [])
+        sharers.append(holder)
+        try:
+            fences = [each.fence for each in sharers if now_seconds < each.certain_until_seconds]
+            if len(fences) > limit or len(set(fences)) < len(fences):
+                raise Violation(f"too many holders: the lock {lock} with a limit of {limit} has the fences {fences}")
+            self.shared_count += 1
+            yield
+        finally:
+            sharers.remove(holder)
+
+    def latest_period(self, job: str) -> int:
+        return self._periods.get(job, 0)
+
+    def period_done(self, job: str, period: int) -> None:
+        """Record that a client has marked a period as done. A repetition after a failure is allowed, but no second success."""
+        if (job, period) in self._done:
+            raise Violation(f"repeated job: the period {period} of {job} was done twice")
+        self._done.add((job, period))
+        self._periods[job] = max(period, self.latest_period(job))
+        self.periods_count += 1
 
 
 @dataclass(eq=False)

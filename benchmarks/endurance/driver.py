@@ -96,6 +96,14 @@ class Driver(ABC):
         await self.revoke(lease)
         return None
 
+    async def semaphore(self, name: str, limit: int) -> Held | None:
+        """Acquire a lock with several holders; None if other clients hold it, or if this client has no such locks."""
+        return None
+
+    async def once(self, job: str, period: int) -> Held | None:
+        """Begin a job, whose `release` marks the period as done. None if it is done or busy, or if this client has no jobs."""
+        return None
+
 
 async def cancel_after(call: Awaitable[object], seconds: float) -> None:
     """Cancel a call unless it ends first, and wait for its end."""

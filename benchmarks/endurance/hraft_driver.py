@@ -77,7 +77,10 @@ class HraftDriver(Driver):
         await self.call(self.client.revoke, lease)
 
     async def lock(self, name: str) -> Held | None:
-        lock = await self.call(self.client.lock, name, ttl_seconds=TTL_SECONDS)
+        return await self.semaphore(name, 1)
+
+    async def semaphore(self, name: str, limit: int) -> Held | None:
+        lock = await self.call(self.client.lock, name, ttl_seconds=TTL_SECONDS, limit=limit)
         try:
             fence = await self.call(lock.acquire, LOCK_WAIT_SECONDS)
         except Failed as error:
@@ -85,6 +88,17 @@ class HraftDriver(Driver):
                 return None
             raise
         return Held(fence.revision, partial(self.call, lock.release))
+
+    async def once(self, job: str, period: int) -> Held | None:
+        run = await self.call(self.client.once, job, str(period), ttl_seconds=TTL_SECONDS, timeout_seconds=LOCK_WAIT_SECONDS)
+        enter, leave = (run.__enter__, run.__exit__) if hasattr(run, "__enter__") else (run.__aenter__, run.__aexit__)
+        try:
+            is_mine = await self.call(enter)
+        except Failed as error:
+            if isinstance(error.__cause__, LockTimeout):
+                return None
+            raise
+        return Held(period, partial(self.call, leave, None, None, None)) if is_mine else None
 
     async def close(self) -> None:
         await self.call(self.client.close)

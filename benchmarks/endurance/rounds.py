@@ -201,7 +201,8 @@ class Run:
         nodes = self._nodes
         print(
             f"rounds: {self._rounds_count}, killed leaders: {nodes.kills_count}, majority lost for {OUTAGE_SECONDS:g} s: "
-            f"{nodes.outages_count}, snapshots: at least {len(nodes.snapshots)}, locks held: {self._locks.holds_count:,}",
+            f"{nodes.outages_count}, snapshots: at least {len(nodes.snapshots)}, locks held: {self._locks.holds_count:,}, "
+            f"semaphores held: {self._locks.shared_count:,}, periods done: {self._locks.periods_count:,}",
             flush=True,
         )
 

@@ -56,6 +56,17 @@ class Store(Driver):
         for key in self.leases[lease]:
             del self.records[key]
 
+    async def semaphore(self, name, limit):
+        for slot in range(limit):
+            if held := await self.lock(f"{name}/{slot}"):
+                return held
+        return None
+
+    async def once(self, job, period):
+        if period <= int(self.records[job].value if job in self.records else 0):
+            return None
+        return Held(self.set(job, b"%d" % period, None), self.close)
+
     async def close(self):
         pass
 
@@ -83,6 +94,12 @@ class KeepsLeasedKeys(Store):
 class SharesLocks(Store):
     async def lock(self, name):
         return Held(self.set(name, b"", None), self.close)
+
+    async def semaphore(self, name, limit):
+        return await self.lock(name)
+
+    async def once(self, job, period):
+        return await self.lock(job)
 
 
 def run(store, call):
@@ -113,6 +130,8 @@ def test_a_correct_store_passes(call) -> None:
         (EndsLeasesEarly, calls.lease, "before its time"),
         (KeepsLeasedKeys, calls.lease, "was revoked"),
         (SharesLocks, calls.lock, "two holders"),
+        (SharesLocks, calls.semaphore, "too many holders"),
+        (SharesLocks, calls.once, "repeated job"),
     ],
 )
 def test_a_bug_is_found(store, call, words) -> None:
