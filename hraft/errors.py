@@ -191,6 +191,13 @@ class KeyNotFound(Rejected):
     status = 404
 
 
+class NotANumber(Rejected):
+    """A value is not a whole number, so nothing can be added to it."""
+
+    code = "not_a_number"
+    status = 409
+
+
 class RevisionCompacted(Rejected):
     """The history no longer contains the revision."""
 

@@ -7,6 +7,8 @@
         "then":[{"op":"put","key":"a","value":"1"}],"else":[]}
     {"op":"compact","revision":100}
     {"op":"lease_grant","ttl_seconds":10}   {"op":"lease_revoke","lease":17}   {"op":"lease_expire","leases":[17,21]}
+    {"op":"txn","then":[{"op":"increment","key":"a","amount":"1"}]}
+    {"op":"time","time_ms":52300}   {"op":"lease_renew","lease":23}
     {"op":"session_open"}   {"op":"session_close","client":5}
     {"op":"once","client":5,"serial":1,"command":{"op":"set", ...}}
     {"op":"user_set","user":"ada","role":"admin","password":"scrypt$..."}   {"op":"user_remove","user":"ada"}
@@ -28,6 +30,7 @@ from msgspec import UNSET, UnsetType
 
 from hraft import limits
 from hraft.errors import BadCommand, UpgradeNeeded
+from hraft.kv.counters import number_in, value_of
 from hraft.kv.encoding import Base64, Text, joined, optional, split, split_optional
 from hraft.kv.ranges import TO_THE_LAST as TO_THE_LAST
 from hraft.kv.ranges import is_within as is_within
@@ -64,8 +67,8 @@ class Put(msgspec.Struct, frozen=True):
     With `ignore_value` or `ignore_lease`, the key must exist and keeps its value or its lease. `only_live` comes from the log: if
     set, a key whose lease has ended does not exist, even if it is not deleted yet. Otherwise it stays, without a lease.
 
-    With `ttl_seconds`, the key is attached to a new lease of `owner`, which also ends when it has no keys left. Its
-    id is the index of this entry, so all such puts of a transaction share it, with the first time to live.
+    With `ttl_seconds`, the key is attached to a new lease of `owner`, which also ends when it has no keys left. The
+    puts of a transaction share it if they have the same time to live. At feature level 1, they all share that of the first.
     """
 
     key: bytes
@@ -75,6 +78,18 @@ class Put(msgspec.Struct, frozen=True):
     ignore_value: bool = False
     ignore_lease: bool = False
     only_live: bool = False
+    ttl_seconds: int = 0
+    owner: str = ""
+
+
+class Increment(msgspec.Struct, frozen=True):
+    """Add `amount` to the whole number in `key` (`hraft.kv.counters`). A key that is missing, or whose lease has ended, is 0.
+
+    The key keeps its lease. If it has none, it gets `ttl_seconds` as with a Put. The result is that of a Put, with the sum.
+    """
+
+    key: bytes
+    amount: int = 1
     ttl_seconds: int = 0
     owner: str = ""
 
@@ -120,10 +135,10 @@ class Transaction(msgspec.Struct, frozen=True):
                 _written_keys(operations)
 
 
-Operation: TypeAlias = Put | DeleteRange | GetRange | Transaction
+Operation: TypeAlias = Put | Increment | DeleteRange | GetRange | Transaction
 
 
-def operations_of(transaction: Transaction) -> Iterator[Put | DeleteRange | GetRange]:
+def operations_of(transaction: Transaction) -> Iterator[Put | Increment | DeleteRange | GetRange]:
     """Yield the operations of both branches in order, with those of nested transactions in their place."""
     for operation in (*transaction.then, *transaction.otherwise):
         if isinstance(operation, Transaction):
@@ -155,7 +170,7 @@ def _written_keys(operations: tuple[Operation, ...]) -> tuple[set[bytes], list[D
     put_keys: set[bytes] = set()
     deletions: list[DeleteRange] = []
     for operation in operations:
-        if isinstance(operation, Put):
+        if isinstance(operation, Put | Increment):
             new_keys, new_deletions = {operation.key}, []
         elif isinstance(operation, DeleteRange):
             new_keys, new_deletions = set(), [operation]
@@ -212,6 +227,15 @@ class _Put(_Pair, tag_field="op", tag="put", omit_defaults=True):
     owner: str = ""
 
 
+class _Increment(msgspec.Struct, tag_field="op", tag="increment", forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
+    key: Text = UNSET
+    key_base64: Base64 = UNSET
+    #: As text, because it may be larger than the numbers that readers of JSON support.
+    amount: str
+    ttl_seconds: _Number = 0
+    owner: str = ""
+
+
 class _Range(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     start: Text = UNSET
     start_base64: Base64 = UNSET
@@ -230,11 +254,11 @@ class _Get(_Range, tag_field="op", tag="get", forbid_unknown_fields=True, omit_d
 
 class _Transaction(msgspec.Struct, tag_field="op", tag="txn", forbid_unknown_fields=True, omit_defaults=True):
     compare: list[_Compare] = []
-    then: list[_Put | _DeleteRange | _Get | _Transaction] = []
-    otherwise: list[_Put | _DeleteRange | _Get | _Transaction] = msgspec.field(name="else", default_factory=list)
+    then: list[_Put | _Increment | _DeleteRange | _Get | _Transaction] = []
+    otherwise: list[_Put | _Increment | _DeleteRange | _Get | _Transaction] = msgspec.field(name="else", default_factory=list)
 
 
-_OperationRecord: TypeAlias = _Put | _DeleteRange | _Get | _Transaction
+_OperationRecord: TypeAlias = _Put | _Increment | _DeleteRange | _Get | _Transaction
 
 
 def _compare_record(compare: Compare) -> _Compare:
@@ -281,6 +305,11 @@ def _operation_record(operation: Operation, level: int) -> _OperationRecord:
                 raise UpgradeNeeded
             put.ttl_seconds, put.owner = operation.ttl_seconds, operation.owner
         return put
+    if isinstance(operation, Increment):
+        if level < 2:
+            raise UpgradeNeeded
+        (key, key_base64), amount = split(operation.key), value_of(operation.amount).decode()
+        return _Increment(key=key, key_base64=key_base64, amount=amount, ttl_seconds=operation.ttl_seconds, owner=operation.owner)
     where = (*split(operation.start), *split_optional(operation.end))
     if isinstance(operation, DeleteRange):
         return _DeleteRange(*where, operation.wants_previous)
@@ -294,6 +323,11 @@ def _operation(record: _OperationRecord) -> Operation:
         key, value = joined(record.key, record.key_base64), joined(record.value, record.value_base64)
         kept = record.ignore_value, record.ignore_lease, record.only_live
         return Put(key, value, record.lease, record.wants_previous, *kept, record.ttl_seconds, record.owner)
+    if isinstance(record, _Increment):
+        amount = number_in(record.amount.encode())
+        if amount is None:
+            raise ValueError("the amount of an increment must be a whole number of at most 1,000 digits")
+        return Increment(joined(record.key, record.key_base64), amount, record.ttl_seconds, record.owner)
     start, end = joined(record.start, record.start_base64), optional(record.end, record.end_base64)
     if isinstance(record, _DeleteRange):
         return DeleteRange(start, end, record.wants_previous)
@@ -328,7 +362,7 @@ class SetMany(msgspec.Struct, frozen=True):
 class GrantLease(
     msgspec.Struct, frozen=True, gc=False, tag_field="op", tag="lease_grant", forbid_unknown_fields=True, omit_defaults=True
 ):
-    """Create a lease. Keys that are attached to it are deleted when it ends. Its id is the index of this entry."""
+    """Create a lease. Keys that are attached to it are deleted when it ends."""
 
     ttl_seconds: _Positive
     owner: str = ""
@@ -347,6 +381,18 @@ class ExpireLeases(msgspec.Struct, frozen=True, tag_field="op", tag="lease_expir
     """
 
     leases: tuple[_Positive, ...]
+
+
+class RenewLease(msgspec.Struct, frozen=True, gc=False, tag_field="op", tag="lease_renew", forbid_unknown_fields=True):
+    """Give the lease of a key with a time to live its whole time again. The leader renews other leases without the log."""
+
+    lease: _Positive
+
+
+class AdvanceTime(msgspec.Struct, frozen=True, gc=False, tag_field="op", tag="time", forbid_unknown_fields=True):
+    """Set the time of the store (`hraft.kv.deadlines`), and end the first keys that have expired. Only for the leader."""
+
+    time_ms: _Number
 
 
 class Compact(msgspec.Struct, frozen=True, gc=False, tag_field="op", tag="compact", forbid_unknown_fields=True):
@@ -394,6 +440,8 @@ Simple: TypeAlias = (
     | GrantLease
     | RevokeLease
     | ExpireLeases
+    | RenewLease
+    | AdvanceTime
     | Compact
     | OpenSession
     | CloseSession
@@ -402,7 +450,7 @@ Simple: TypeAlias = (
 )
 
 #: The feature levels of commands that hraft 0.1 does not support (`hraft.feature_level`).
-_LEVELS: Final[dict[type, int]] = {SetUser: 1, RemoveUser: 1}
+_LEVELS: Final[dict[type, int]] = {SetUser: 1, RemoveUser: 1, RenewLease: 2, AdvanceTime: 2}
 
 
 class Once(msgspec.Struct, frozen=True):
@@ -451,6 +499,8 @@ _Record: TypeAlias = (
     | GrantLease
     | RevokeLease
     | ExpireLeases
+    | RenewLease
+    | AdvanceTime
     | Compact
     | OpenSession
     | CloseSession
@@ -490,8 +540,12 @@ def level_of(command: Command) -> int:
     if isinstance(command, Once):
         return level_of(command.command)
     if isinstance(command, Transaction):
-        return int(any(isinstance(each, Put) and each.ttl_seconds > 0 for each in operations_of(command)))
+        return max(map(_level_of_operation, operations_of(command)), default=0)
     return _LEVELS.get(type(command), 0)
+
+
+def _level_of_operation(operation: Operation) -> int:
+    return 2 if isinstance(operation, Increment) else int(isinstance(operation, Put) and operation.ttl_seconds > 0)
 
 
 def decode_command(line: bytes) -> Command:
@@ -534,13 +588,9 @@ def frees_room(line: bytes) -> bool:
         return False
     simple = command.command if isinstance(command, Once) else command
     if isinstance(simple, Transaction):
-        return not _may_put(simple)
-    return isinstance(simple, Delete | RevokeLease | ExpireLeases | Compact | OpenSession | CloseSession | RemoveUser)
-
-
-def _may_put(transaction: Transaction) -> bool:
-    operations = (*transaction.then, *transaction.otherwise)
-    return any(isinstance(each, Put) or (isinstance(each, Transaction) and _may_put(each)) for each in operations)
+        return not any(isinstance(each, Put | Increment) for each in operations_of(simple))
+    of_leases = RevokeLease | ExpireLeases | RenewLease | AdvanceTime
+    return isinstance(simple, Delete | Compact | OpenSession | CloseSession | RemoveUser | of_leases)
 
 
 def _pairs(record: _SetMany) -> tuple[tuple[bytes, bytes], ...]:

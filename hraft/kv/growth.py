@@ -4,33 +4,41 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from hraft.kv.commands import Command, Once, Operation, Put, Set, SetMany, Transaction, decode_command
+from hraft.kv.commands import Command, Increment, Once, Put, Set, SetMany, Transaction, decode_command, operations_of
+from hraft.kv.counters import value_of
+from hraft.kv.leases import EXPIRING_LEASE_BYTES
 from hraft.kv.store import KeyValueStore
 from hraft.kv.table import KEY_OVERHEAD_BYTES
 
 
 def most_growth_bytes(line: bytes) -> int:
     """Return an upper bound for the growth of any store by an encoded command, without the cost of decoding it."""
-    return len(line) + KEY_OVERHEAD_BYTES * line.count(b'"key')
+    return len(line) + KEY_OVERHEAD_BYTES * line.count(b'"key') + EXPIRING_LEASE_BYTES * line.count(b'"ttl_seconds')
 
 
 def may_grow(store: KeyValueStore, line: bytes) -> bool:
-    """Return whether a command may create a key or lengthen a value of this store, in any branch. Raises BadCommand."""
-    for key, value in _pairs(decode_command(line)):
+    """Return whether a command may create a key, lengthen a value or add a time to live, in any branch. Raises BadCommand.
+
+    A counter may still gain a digit.
+    """
+    for key, value, ttl_seconds in _writes(decode_command(line)):
         record = store.get(key)
-        if record is None or len(value) > len(record.value):
+        if record is None or len(value) > len(record.value) or (ttl_seconds and not record.lease):
             return True
     return False
 
 
-def _pairs(command: Command | Operation) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the keys and values that a command may set."""
-    if isinstance(command, Set) or (isinstance(command, Put) and not command.ignore_value):
-        yield command.key, command.value
+def _writes(command: Command) -> Iterator[tuple[bytes, bytes, int]]:
+    """Yield the keys that a command may set, each with its value and its time to live."""
+    if isinstance(command, Set):
+        yield command.key, command.value, 0
     elif isinstance(command, SetMany):
-        yield from command.pairs
+        yield from ((key, value, 0) for key, value in command.pairs)
     elif isinstance(command, Once):
-        yield from _pairs(command.command)
+        yield from _writes(command.command)
     elif isinstance(command, Transaction):
-        for operation in (*command.then, *command.otherwise):
-            yield from _pairs(operation)
+        for operation in operations_of(command):
+            if isinstance(operation, Increment):
+                yield operation.key, value_of(abs(operation.amount)), operation.ttl_seconds
+            elif isinstance(operation, Put) and (operation.ttl_seconds or not operation.ignore_value):
+                yield operation.key, b"" if operation.ignore_value else operation.value, operation.ttl_seconds

@@ -52,7 +52,7 @@ class NotDone(msgspec.Struct, tag_field="result", tag="not_done", frozen=True, g
 
 
 class PutDone(msgspec.Struct, tag_field="op", tag="put", frozen=True):
-    """The new record of the key without its value. `previous` is set if it was requested and the key existed."""
+    """The new record of the key, with its value only after an increment. `previous` is set if requested and the key existed."""
 
     record: Record
     previous: KeyValue | None = None
@@ -95,7 +95,7 @@ class Transacted(msgspec.Struct, tag_field="result", tag="transacted", frozen=Tr
 
 
 class LeaseGranted(msgspec.Struct, tag_field="result", tag="lease_granted", frozen=True, gc=False):
-    """A lease was created."""
+    """A lease was created or renewed."""
 
     lease: int
     ttl_seconds: int

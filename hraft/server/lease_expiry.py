@@ -12,6 +12,7 @@ After a successful keep-alive, a lease exists for at least its TTL from the time
   that this leader is ending cannot be kept alive; it is either gone, or ended again a moment later.
 - A deposed leader may still propose to end leases, but its entries are never committed, and it drops all deadlines.
 
+The leases of keys with a time to live end by the time of the store instead (`hraft.server.key_expiry`), from feature level 2 on.
 docs/http-api.md#leases describes how late a lease may end.
 """
 
@@ -29,9 +30,12 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from hraft.errors import BadCommand, HraftError, LeaseNotFound, NotLeader, OutcomeUnknown, ProposalDropped, ReadFailed
-from hraft.kv.commands import ExpireLeases, encode_command
+from hraft.kv.commands import ExpireLeases, RenewLease, encode_command
+from hraft.kv.leases import Lease
+from hraft.kv.results import NotDone
 from hraft.kv.store import KeyValueStore
 from hraft.node import Applied, NodeService, ReadLevel
+from hraft.server.key_expiry import KeyExpiry
 
 #: Leases that one entry ends, and leases that are examined in one reactor turn.
 LEASES_ENDED_COUNT = 1_000
@@ -98,6 +102,7 @@ class LeaseClock:
         self._leadership: _Leadership | None = None
         self._next_check: IDelayedCall | None = None
         self._is_proposing = False
+        self._key_expiry = KeyExpiry(clock, node, self._store)
         node.answer_questions(self._answer)
         node.observe(self)
 
@@ -136,7 +141,7 @@ class LeaseClock:
         arrived_at = self._clock.seconds()
         return self._node.confirm_read(ReadLevel.LINEARIZABLE).addCallback(self._confirmed, request, arrived_at)
 
-    def _confirmed(self, _: int, request: _Question, arrived_at: float) -> bytes:
+    def _confirmed(self, _: int, request: _Question, arrived_at: float) -> bytes | Deferred[bytes]:
         """Answer, now that this node led after the request arrived and has applied everything acknowledged before."""
         leadership = self._leadership
         if leadership is None:
@@ -144,6 +149,11 @@ class LeaseClock:
         lease = self._store().lease(request.lease)
         if lease is None:
             raise LeaseNotFound(f"lease {request.lease} does not exist or has expired")
+        if self._has_deadline(lease):
+            if isinstance(request, _KeepAlive):
+                command = encode_command(RenewLease(request.lease), self._node.feature_level)
+                return self._node.propose(command).addCallback(_renewed)
+            return msgspec.json.encode(LeaseTimes(request.lease, lease.ttl_seconds, self._key_expiry.remaining_seconds(lease)))
         self._add_new(leadership)
         if request.lease not in leadership.deadlines:
             self._add(leadership, request.lease)
@@ -156,6 +166,15 @@ class LeaseClock:
         remaining_seconds = 0.0 if request.lease in leadership.ending else max(0.0, deadline - self._clock.seconds())
         return msgspec.json.encode(LeaseTimes(request.lease, lease.ttl_seconds, remaining_seconds))
 
+    def _has_deadline(self, lease: Lease) -> bool:
+        """Return whether the store keeps the deadline of a lease, and not this leader."""
+        return lease.ends_without_keys and self._store().keeps_deadlines
+
+    def _leases_after(self, lease: int) -> list[int]:
+        """Return the leases above this one whose time this leader measures."""
+        store = self._store()
+        return store.leases_after(lease, only_granted=store.keeps_deadlines)
+
     # --- notifications ---------------------------------------------------------------------------
 
     def leading(self, term: int | None) -> None:
@@ -167,7 +186,7 @@ class LeaseClock:
             self._next_check = None
         if term is not None:
             leadership = self._leadership = _Leadership()
-            earlier = self._store().leases_after(0)
+            earlier = self._leases_after(0)
             leadership.earlier, leadership.newest = iter(earlier), earlier[-1] if earlier else 0
             self._add_earlier(leadership)
 
@@ -200,7 +219,7 @@ class LeaseClock:
 
     def _add_new(self, leadership: _Leadership) -> None:
         """Set the deadlines of new leases."""
-        for granted in self._store().leases_after(leadership.newest):
+        for granted in self._leases_after(leadership.newest):
             self._add(leadership, granted)
             leadership.newest = granted
 
@@ -250,7 +269,8 @@ class LeaseClock:
             if not leadership.due or leadership.due[0][0] > now:
                 break
             _, candidate = heappop(leadership.due)
-            if store.lease(candidate) is None:
+            lease = store.lease(candidate)
+            if lease is None or self._has_deadline(lease):  # The feature level may have been raised in this term.
                 del leadership.deadlines[candidate]
             elif leadership.deadlines[candidate] > now:
                 heappush(leadership.due, (leadership.deadlines[candidate], candidate))
@@ -290,6 +310,13 @@ class LeaseClock:
             else:
                 heappush(leadership.due, (leadership.deadlines[lease], lease))
         self._schedule(leadership)
+
+
+def _renewed(applied: Applied) -> bytes:
+    result = applied.result
+    if isinstance(result, NotDone):
+        raise result.error()
+    return msgspec.json.encode(LeaseTimes(result.lease, result.ttl_seconds, result.ttl_seconds))
 
 
 def _read(answer: bytes) -> LeaseTimes:

@@ -39,6 +39,7 @@ class ClientWrite:
 
     client: str
     command: bytes
+    began_at: float
     #: Whether it has a serial number in a client session, so that it can be retried safely.
     is_repeatable: bool = False
     attempts_count: int = 1
@@ -64,8 +65,12 @@ class AcknowledgedWrites:
         """Record a write before it is sent. Raises ValueError if the command is not unique."""
         if command in self._writes:
             raise ValueError(f"{command!r} was sent before")
-        write = self._writes[command] = ClientWrite(client, command, is_repeatable)
+        write = self._writes[command] = ClientWrite(client, command, self._world.clock.now, is_repeatable)
         return write
+
+    def began_at(self, command: bytes) -> float:
+        """Return when a client has first sent a command."""
+        return self._writes[command].began_at
 
     def retry(self, write: ClientWrite) -> None:
         """Record another attempt of a repeatable write."""

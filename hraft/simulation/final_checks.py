@@ -186,6 +186,7 @@ def _check_history(world: CheckedWorld, workload: Workload) -> None:
             changes.update((change.revision, change) for change in model.changes_after(max(revision, model.oldest_revision)))
             if found != expected:
                 raise Violation("a result is that of the log", f"entry {entry.index} returned {found}, not {expected}")
+            workload.expiring_keys.applied(entry, model)
             # These checks visit the whole store, so a large one is checked after some commands only.
             if entry.index % (1 + (model.size_bytes + model.history_bytes) // _CHECKED_BYTES) == 0:
                 check_invariants(model, level)

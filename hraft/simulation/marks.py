@@ -111,6 +111,7 @@ NAMES = (
     "a read was served by lease",
     "a lease was kept alive",
     "a lease expired",
+    "a key with a time to live expired",
     "a key of an ended lease was set",
     "the feature level was raised",
     "a watcher continued at another node",

@@ -15,7 +15,9 @@ from twisted.python.failure import Failure
 
 from hraft.errors import HraftError, NotLeader, ReadFailed
 from hraft.kv.commands import GrantLease, Put, Transaction, encode_command
+from hraft.kv.deadlines import NOT_STARTED
 from hraft.kv.history import Change
+from hraft.kv.leases import Lease
 from hraft.kv.results import LeaseGranted, NotDone
 from hraft.kv.store import KeyValueStore
 from hraft.node import Applied
@@ -117,6 +119,37 @@ _KEYS_PREFIX = b"leased/"
 _KEYS_COUNT = 4
 #: The beginning of the command by which the leader ends leases.
 EXPIRY = b'{"op":"lease_expire",'
+#: The same for the time of the store.
+TIME = b'{"op":"time",'
+
+
+class ExpiringKeyChecks:
+    """Checks that no key with a time to live ends early, whichever nodes have led and restarted meanwhile."""
+
+    def __init__(self, world: CheckedWorld, writes: AcknowledgedWrites) -> None:
+        self._world = world
+        self._writes = writes
+        self._fastest_rate = max(1.0, *world.shape.clock_rates)
+        #: When each `AdvanceTime` was committed, by its index.
+        self.committed_at: dict[int, float] = {}
+        #: The leases of such keys, and until when they must exist.
+        self._leases: dict[int, tuple[Lease, float]] = {}
+
+    def applied(self, entry: Entry, store: KeyValueStore) -> None:
+        """Check a store after each entry of the committed log. Raises Violation."""
+        before, self._leases = self._leases, {}
+        for lease_id in store.leases_after(0):
+            lease, (old, until) = store.lease(lease_id), before.pop(lease_id, (None, 0.0))
+            if lease is not None and lease.ends_without_keys:
+                if lease is not old and lease.deadline_ms == NOT_STARTED:  # It is new, or renewed.
+                    until = max(until, self._writes.began_at(entry.command) + lease.ttl_seconds / self._fastest_rate)
+                self._leases[lease_id] = lease, until
+        ended_at = self.committed_at.get(entry.index)
+        if ended_at is not None:
+            for lease_id, (_, until) in before.items():
+                self._world.marks.hit("a key with a time to live expired")
+                if ended_at < until:
+                    raise Violation("a key lives for its time to live", f"lease {lease_id} ended at {ended_at}, before {until}")
 
 
 class LeaseChecks:

@@ -13,6 +13,7 @@ from typing import get_args
 from hraft.feature_level import FEATURE_LEVEL
 from hraft.kv.commands import (
     TO_THE_LAST,
+    AdvanceTime,
     CloseSession,
     Command,
     Compact,
@@ -22,12 +23,14 @@ from hraft.kv.commands import (
     ExpireLeases,
     GetRange,
     GrantLease,
+    Increment,
     Once,
     OpenSession,
     Operation,
     Put,
     Relation,
     RemoveUser,
+    RenewLease,
     RevokeLease,
     Set,
     SetMany,
@@ -42,7 +45,7 @@ from hraft.kv.results import LeaseGranted, PutDone, Result, SessionOpened, Trans
 from hraft.kv.users import ROLES, Rule, User
 
 KEYS = (b"a", b"a/b", b"a/c", b"b", b"c", b"\xff")
-VALUES = (b"", b"1", b"2", b"\xfe", b"long" * 50)
+VALUES = (b"", b"1", b"2", b" -07\n", b"\xfe", b"long" * 50)
 #: The longest time to live that is drawn.
 TTL_SECONDS = 4
 _OWNERS = ("", "ada", "web")
@@ -60,10 +63,13 @@ class RandomCommands:
     """Draws commands for a cluster with the feature level `level`, which may be raised at any time.
 
     Pass each result to `applied`. Then most commands use leases, sessions and revisions that exist, or did a moment ago.
+    Without `sets_time`, the time of the store is left to a leader.
     """
 
-    def __init__(self, random: Random, keys: Sequence[bytes] = KEYS, level: int = FEATURE_LEVEL) -> None:
+    def __init__(self, random: Random, keys: Sequence[bytes] = KEYS, level: int = FEATURE_LEVEL, sets_time: bool = True) -> None:
         self.level = level
+        self._sets_time = sets_time
+        self._time_ms = 0
         self._random = random
         self._keys = keys
         self._revision = 0
@@ -84,7 +90,7 @@ class RandomCommands:
             self._leases.append(result.lease)
         elif isinstance(result, Transacted):
             assert isinstance(simple, Transaction)
-            self._remember_times_to_live(index, simple, result)
+            self._remember_times_to_live(simple, result)
         elif isinstance(result, SessionOpened):
             self._serials.setdefault(result.client, 0)
         elif isinstance(simple, SetUser) and isinstance(result, Written):
@@ -120,6 +126,8 @@ class RandomCommands:
             lambda: GrantLease(random.randint(1, TTL_SECONDS), pick(_OWNERS)): 8,
             lambda: RevokeLease(self._lease()): 3,
             lambda: ExpireLeases(tuple(self._lease() for _ in range(random.randint(0, 2)))): 4,
+            lambda: RenewLease(self._lease()): 2,
+            self._advance_time: 6 if self._sets_time else 0,
             lambda: Compact(max(1, self._revision + random.randint(-8, 1))): 1,
             lambda: OpenSession(pick(_OWNERS)): 4,
             lambda: CloseSession(self._recent(list(self._serials))): 1,
@@ -163,6 +171,9 @@ class RandomCommands:
 
     def _operation(self, depth: int) -> Operation:
         kind, chance = self._random.random(), self._chance
+        if kind < 0.1 and self.level >= 2:
+            ttl_seconds, amount = self._ttl_seconds(), self._random.choice((1, 1, -3, 10**30))
+            return Increment(self._key(), amount, ttl_seconds, self._random.choice(_OWNERS) if ttl_seconds else "")
         if kind < 0.55:
             return self._put()
         if kind < 0.75:
@@ -174,7 +185,7 @@ class RandomCommands:
     def _put(self) -> Put:
         """Draw each field on its own, also in combinations that the HTTP API refuses: programs can submit them."""
         random, chance = self._random, self._chance
-        ttl_seconds = random.randint(1, TTL_SECONDS) if self.level and chance(0.25) else 0
+        ttl_seconds = self._ttl_seconds()
         return Put(
             self._key(),
             random.choice(VALUES),
@@ -187,6 +198,13 @@ class RandomCommands:
         )
 
     # --- fields ----------------------------------------------------------------------------------
+
+    def _ttl_seconds(self) -> int:
+        return self._random.randint(1, TTL_SECONDS) if self.level and self._chance(0.25) else 0
+
+    def _advance_time(self) -> AdvanceTime:
+        self._time_ms += self._random.choice((0, 1, 1000, 1000, 3000))
+        return AdvanceTime(self._time_ms)
 
     def _set_user(self) -> SetUser:
         pick = self._random.choice
@@ -212,9 +230,9 @@ class RandomCommands:
         """Draw one of the last ids, mostly the very last."""
         return ids[-1] if self._chance(0.7) else self._random.choice(ids[-_RECENT_COUNT:])
 
-    def _remember_times_to_live(self, index: int, transaction: Transaction, done: Transacted | TransactionDone) -> None:
+    def _remember_times_to_live(self, transaction: Transaction, done: Transacted | TransactionDone) -> None:
         for operation, result in zip(transaction.then if done.succeeded else transaction.otherwise, done.results, strict=True):
             if isinstance(operation, Transaction) and isinstance(result, TransactionDone):
-                self._remember_times_to_live(index, operation, result)
-            elif isinstance(operation, Put) and isinstance(result, PutDone) and result.record.lease == index:
-                self._expiring_key, self._expiring_lease = operation.key, index
+                self._remember_times_to_live(operation, result)
+            elif isinstance(operation, Put | Increment) and isinstance(result, PutDone) and operation.ttl_seconds:
+                self._expiring_key, self._expiring_lease = operation.key, result.record.lease

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 
+from hraft.kv.deadlines import NOT_STARTED
+from hraft.kv.leases import EXPIRING_LEASE_BYTES
 from hraft.kv.store import KeyValueStore
 from hraft.kv.table import KEY_OVERHEAD_BYTES
 from hraft.simulation.trace import Violation
@@ -20,14 +22,20 @@ def check_invariants(store: KeyValueStore, level: int) -> None:
         size_bytes += KEY_OVERHEAD_BYTES + len(key) + len(record.value)
         if record.lease:
             keys_by_lease[record.lease].add(key)
+    size_bytes += EXPIRING_LEASE_BYTES * (store.leases_count - store.granted_leases_count)
     if size_bytes != store.size_bytes:
         raise Violation("the size of the store is that of its keys", f"{store.size_bytes}, and not {size_bytes}")
+    deadlines_ms = set()
     for lease_id in store.leases_after(0):
         lease, keys = store.lease(lease_id), keys_by_lease.pop(lease_id, set())
         if lease is None or keys != set(lease.keys):
             raise Violation("a lease has the keys that refer to it", f"lease {lease_id} does not have exactly {sorted(keys)}")
         if lease.ends_without_keys and not keys:
             raise Violation("the lease of keys with a time to live ends with its last key", f"lease {lease_id} has none")
+        deadlines_ms |= {lease.deadline_ms} if lease.ends_without_keys else set()
+    expected = NOT_STARTED in deadlines_ms, min(deadlines_ms - {NOT_STARTED}, default=None)
+    if expected != (store.deadlines.has_unstarted, store.deadlines.next_ms):
+        raise Violation("the store knows its next deadline", f"{store.deadlines.next_ms}, of {sorted(deadlines_ms)}")
     # Level 1 leaves such keys, as hraft 0.2 does, until the level is raised.
     if level != 1 and sum(map(len, keys_by_lease.values())) != store.ended_keys_count:
         detail = f"{store.ended_keys_count} keys wait for their deletion, but these have no lease: {dict(keys_by_lease)}"

@@ -18,6 +18,7 @@ from hraft.kv.commands import (
     Compact,
     Compare,
     GetRange,
+    GrantLease,
     Once,
     OpenSession,
     Put,
@@ -36,7 +37,7 @@ from hraft.simulation.acknowledged_writes import AcknowledgedWrites, ClientWrite
 from hraft.simulation.checked_world import CheckedWorld
 from hraft.simulation.disk import SimulatedDisk
 from hraft.simulation.node import Instance, Observer, SimulatedNode
-from hraft.simulation.probes import EXPIRY, LeaseChecks, LeaseHolder, Watcher, check_read, probe
+from hraft.simulation.probes import EXPIRY, TIME, ExpiringKeyChecks, LeaseChecks, LeaseHolder, Watcher, check_read, probe
 from hraft.simulation.process import DelayedCall, Process
 from hraft.simulation.random_commands import RandomCommands
 from hraft.simulation.shape import LARGE_VALUE_CHARACTERS
@@ -70,6 +71,7 @@ class Workload(Observer):
         self.reads: list[tuple[int, dict[bytes, Record | None]]] = []
         self.watcher = Watcher(world, "w0")
         self.leases = LeaseChecks(world)
+        self.expiring_keys = ExpiringKeyChecks(world, self.writes)
         self._lease_holder = LeaseHolder(world, self.writes, self.leases, "h0")
         self._clients = [Client(world, self, f"c{number}") for number in range(world.shape.clients_count)]
 
@@ -107,6 +109,8 @@ class Workload(Observer):
             if entry.command.startswith(EXPIRY):
                 for lease in self.leases.expired(entry):
                     self._lease_holder.lease_ended(lease)
+            elif entry.command.startswith(TIME):
+                self.expiring_keys.committed_at[entry.index] = self._world.clock.now
             else:
                 self.writes.committed(entry)
             if entry.kind is EntryKind.NOOP:
@@ -134,7 +138,7 @@ class Client:
         self._leases = workload.leases
         self._random: Random = world.stream(f"client/{name}")
         self._keys = [b"k%d" % number for number in range(world.shape.keys_count)]
-        self._commands = RandomCommands(self._random, (*self._keys, *_OTHER_KEYS), level=0)
+        self._commands = RandomCommands(self._random, (*self._keys, *_OTHER_KEYS), level=0, sets_time=False)
         #: The node that served it last.
         self._preferred: str | None = None
         self._commands_count = 0
@@ -147,7 +151,6 @@ class Client:
         # The current request: the write unless it is a read, and the process that it was sent to.
         self._write: ClientWrite | None = None
         self._command: Command = OpenSession()
-        self._began_at = 0.0
         self._process: Process | None = None
         self._timeout: DelayedCall | None = None
         #: Counts attempts. A response to an earlier one is ignored.
@@ -191,7 +194,7 @@ class Client:
                 command = Once(self._session, self._serial, command)
             line = make_unique(self._commands.encode(command), name)
             self._write = self._writes.begin(self.name, line, is_repeatable=self._session is not None)
-            self._command, self._began_at = command, self._world.clock.now
+            self._command = command
         self._send(node)
 
     def _draw(self, value: bytes) -> Command | None:
@@ -252,17 +255,17 @@ class Client:
         if isinstance(result, Written) and result.changed_count > len(self._keys) + len(_OTHER_KEYS):
             world.marks.hit("an entry wrote many keys")
         if attempt == self._attempt:
-            self._use_result(applied, self._command)
+            self._use_result(applied, self._command, write.began_at)
             self._finish()
 
-    def _use_result(self, applied: Applied, command: Command) -> None:
+    def _use_result(self, applied: Applied, command: Command, began_at: float) -> None:
         marks, result = self._world.marks, applied.result
         simple: Simple = command.command if isinstance(command, Once) else command
         self._commands.applied(applied.index, command, result)
         if isinstance(result, SessionOpened) and self._uses_session and self._session is None:
             self._session, self._serial = result.client, 0
-        elif isinstance(result, LeaseGranted) and not isinstance(command, Once):  # A repetition may return an older lease.
-            self._leases.promised(result.lease, self._began_at, result.ttl_seconds)
+        elif isinstance(command, GrantLease) and isinstance(result, LeaseGranted):  # Not in a session: that may be a repetition.
+            self._leases.promised(result.lease, began_at, result.ttl_seconds)
         elif isinstance(result, Written) and isinstance(simple, Compact):
             marks.hit("the history was compacted on request")
         elif isinstance(result, NotDone) and result.code in (UserChanged.code, UserNotFound.code):

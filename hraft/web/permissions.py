@@ -25,6 +25,7 @@ from hraft.kv.commands import (
     DeleteRange,
     GetRange,
     GrantLease,
+    Increment,
     Once,
     OpenSession,
     Operation,
@@ -120,6 +121,8 @@ def _touches_of(operation: Operation) -> Iterator[Touch]:
         yield Keys(operation.key, None, "write")
         if operation.lease:
             yield OfLease(operation.lease)
+    elif isinstance(operation, Increment):
+        yield Keys(operation.key, None, "write")
     elif isinstance(operation, DeleteRange):
         yield Keys(operation.start, operation.end, "write")
     elif isinstance(operation, GetRange):

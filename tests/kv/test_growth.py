@@ -6,6 +6,7 @@ from typing import get_args
 
 import pytest
 
+from hraft.feature_level import FEATURE_LEVEL
 from hraft.kv import commands as c
 from hraft.kv.growth import may_grow, most_growth_bytes
 from hraft.kv.store import KeyValueStore
@@ -19,6 +20,9 @@ GROWING = [
     c.Transaction((), (NEW,)),
     c.Transaction((c.Compare(b"old", "version", "=", 0),), (SAME,), (c.Transaction((), (NEW,)),)),
     c.Once(2, 1, c.Set(b"new", b"")),
+    c.Transaction((), (c.Increment(b"new", ttl_seconds=5),)),
+    c.Transaction((), (c.Increment(b"old", 10**5),)),
+    c.Transaction((), (c.Put(b"old", b"", ignore_value=True, ttl_seconds=5),)),
 ]
 OTHERS = [
     c.Set(b"old", b"abc"),
@@ -30,6 +34,9 @@ OTHERS = [
     c.GrantLease(5),
     c.RevokeLease(5),
     c.ExpireLeases((5,)),
+    c.RenewLease(5),
+    c.AdvanceTime(5),
+    c.Transaction((), (c.Increment(b"old", -1),)),
     c.Compact(1),
     c.OpenSession(),
     c.CloseSession(2),
@@ -46,7 +53,7 @@ def test_every_command_has_an_example():
 @pytest.mark.parametrize("command", GROWING + OTHERS)
 def test_the_prediction_is_what_the_store_does(command):
     """And the growth stays below its bound."""
-    store, line = KeyValueStore(), c.encode_command(command, 1)
+    store, line = KeyValueStore(), c.encode_command(command, FEATURE_LEVEL)
     store.apply(1, c.encode_command(c.Set(b"old", b"123")))
     store.apply(2, c.encode_command(c.OpenSession()))
     before_bytes, is_predicted = store.size_bytes, may_grow(store, line)

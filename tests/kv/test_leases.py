@@ -1,11 +1,14 @@
 """A lease ends at once, and its keys go in slices: an entry with 20,000 deletions would hold up every node."""
 
+import json
+
 import pytest
 
 from hraft import limits
 from hraft.errors import UpgradeNeeded
 from hraft.feature_level import FEATURE_LEVEL
 from hraft.kv.commands import (
+    AdvanceTime,
     Delete,
     DeleteRange,
     ExpireLeases,
@@ -162,14 +165,38 @@ def test_a_time_to_live_before_the_upgrade() -> None:
     assert (command.command, 1) == (decode_command(line).command, KeyValueStore().check(line))  # type: ignore[union-attr]
 
 
-def test_too_many_times_to_live(monkeypatch: pytest.MonkeyPatch) -> None:
-    """They count as leases. The key is not set."""
+@pytest.mark.parametrize(("level", "expected"), [(1, ["done", "too_many_leases", "too_many_leases"]), (2, ["done"] * 3)])
+def test_times_to_live_do_not_use_up_leases(monkeypatch: pytest.MonkeyPatch, level: int, expected: list[str]) -> None:
+    """Otherwise the sessions of a web application would stop all locks. A log of level 1 still does what it did."""
     monkeypatch.setattr(limits, "LEASES_COUNT", 1)
     store = KeyValueStore()
-    for index, key in enumerate((b"a", b"b"), start=1):
-        result = store.apply(index, encode_command(Transaction(then=(Put(key, b"", ttl_seconds=60),)), FEATURE_LEVEL))
-    assert isinstance(result, NotDone) and result.code == "too_many_leases"
-    assert [b"a"] == [key for key, _ in store.range()]
+    store.use_feature_level(level)
+    commands = [*(Transaction(then=(Put(key, b"", ttl_seconds=60),)) for key in (b"a", b"b")), GrantLease(10)]
+    results = [store.apply(index, encode_command(command, level)) for index, command in enumerate(commands, start=1)]
+    assert expected == [getattr(result, "code", "done") for result in results]
+
+
+def test_each_put_of_a_transaction_has_its_own_time_to_live() -> None:
+    """So an entry creates several leases. Later ones get other ids, also on a node that was restored from a snapshot."""
+    puts = tuple(Put(key, b"", ttl_seconds=seconds) for key, seconds in ((b"a", 5), (b"b", 60), (b"c", 5), (b"d", 7)))
+    line = encode_command(Transaction(then=puts), FEATURE_LEVEL)
+    assert 2 == with_a_ttl(1).check(line)
+    store = KeyValueStore()
+    store.apply(1, line)
+    assert [(1, 5), (2, 60), (1, 5), (3, 7)] == [(each.lease, store.lease(each.lease).ttl_seconds) for _, each in store.range()]
+    store.apply(2, encode_command(Delete(b"d")))
+    for each in (store.restored(list(store.snapshot())), store):
+        assert [4, 9] == [each.apply(index, encode_command(GrantLease(1))).lease for index in (3, 9)]
+
+
+def test_the_format_with_the_time_is_written_only_with_deadlines() -> None:
+    """hraft 0.2 can restore all other backups."""
+    store = with_a_ttl(FEATURE_LEVEL)
+    formats = []
+    for index, time_ms in enumerate((5_000, 65_000, 65_001), start=2):
+        store.apply(index, encode_command(AdvanceTime(time_ms), FEATURE_LEVEL))
+        formats.append((json.loads(next(iter(store.snapshot())))["store"], store.count()))
+    assert [(4, 1), (4, 1), (2, 0)] == formats
 
 
 def test_a_key_that_is_set_again_with_its_own_lease() -> None:

@@ -9,6 +9,7 @@ import pytest
 
 from hraft.feature_level import FEATURE_LEVEL
 from hraft.kv.commands import (
+    AdvanceTime,
     CloseSession,
     Command,
     Compact,
@@ -17,11 +18,13 @@ from hraft.kv.commands import (
     DeleteRange,
     ExpireLeases,
     GrantLease,
+    Increment,
     Once,
     OpenSession,
     Operation,
     Put,
     RemoveUser,
+    RenewLease,
     RevokeLease,
     Set,
     SetMany,
@@ -51,8 +54,11 @@ class StoreModel:
         self.store = KeyValueStore(LIMITS)
         self.rows: dict[bytes, Row] = {}
         self.leases: dict[int, int] = {}
-        #: The leases that end with their last key.
-        self.created_by_puts: set[int] = set()
+        #: The leases that end with their last key, each with its deadline, or None until the next time.
+        self.created_by_puts: dict[int, int | None] = {}
+        #: The leases of the present command by their time to live.
+        self.new_leases: dict[int, int] = {}
+        self.last_lease = 0
         self.answers: dict[int, dict[int, tuple[Simple, Result]]] = {}
         #: The role of each user, and the entry that has set it.
         self.users: dict[str, tuple[str, int]] = {}
@@ -76,6 +82,9 @@ class StoreModel:
                 refusal = self.refusal(operation[1])
                 if refusal is not None:
                     return refusal
+            elif isinstance(operation, Increment):
+                if self.count(operation.key) is None:
+                    return "not_a_number"
             elif isinstance(operation, Put):
                 if operation.lease and operation.lease not in self.leases:
                     return "lease_not_found"
@@ -88,6 +97,23 @@ class StoreModel:
     def has_ended(self, row: Row) -> bool:
         """Whether this key waits for its deletion."""
         return row["lease"] not in (0, *self.leases)
+
+    def count(self, key: bytes) -> int | None:
+        try:
+            return 0 if key not in self.rows or self.has_ended(self.rows[key]) else int(self.rows[key]["value"])
+        except ValueError:
+            return None
+
+    def new_lease(self, ttl_seconds: int) -> int:
+        self.last_lease = max(self.index, self.last_lease + 1)
+        self.leases[self.last_lease] = ttl_seconds
+        return self.last_lease
+
+    def lease_for(self, ttl_seconds: int) -> int:
+        if ttl_seconds not in self.new_leases:
+            self.new_leases[ttl_seconds] = self.new_lease(ttl_seconds)
+            self.created_by_puts[self.last_lease] = None
+        return self.new_leases[ttl_seconds]
 
     def take_ended(self) -> None:
         """Delete one key of an ended lease, the oldest lease first."""
@@ -109,8 +135,10 @@ class StoreModel:
     def commit(self) -> None:
         if self.told and self.told[-1][0] > self.revision:
             self.revision += 1
-        for lease in self.created_by_puts - {row["lease"] for row in self.rows.values()}:
+        for lease in self.created_by_puts.keys() - {row["lease"] for row in self.rows.values()}:
             self.leases.pop(lease, None)
+        self.created_by_puts = {lease: at for lease, at in self.created_by_puts.items() if lease in self.leases}
+        self.new_leases = {}
 
     def holds(self, compare: Compare) -> bool:
         rows = [self.rows[key] for key in self.find(compare.key, compare.end)]
@@ -134,11 +162,14 @@ class StoreModel:
             if operation.ignore_lease:
                 lease = 0 if self.has_ended(self.rows[operation.key]) else self.rows[operation.key]["lease"]
             if operation.ttl_seconds:
-                lease = self.index
-                self.leases.setdefault(lease, operation.ttl_seconds)
-                self.created_by_puts.add(lease)
+                lease = self.lease_for(operation.ttl_seconds)
             self.put(operation.key, value, lease)
             return previous
+        if isinstance(operation, Increment):
+            value, row = b"%d" % (self.count(operation.key) + operation.amount), self.rows.get(operation.key)
+            lease = 0 if row is None or self.has_ended(row) else row["lease"]
+            self.put(operation.key, value, lease or (operation.ttl_seconds and self.lease_for(operation.ttl_seconds)))
+            return value
         keys = self.find(operation.start, operation.end)
         if isinstance(operation, DeleteRange):
             previous = [self.shown(key) for key in keys] if operation.wants_previous else []
@@ -166,7 +197,19 @@ class StoreModel:
                 for key in self.find(command.key, None):
                     self.take(key)
             case GrantLease():
-                self.leases[self.index] = command.ttl_seconds
+                self.new_lease(command.ttl_seconds)
+            case RenewLease():
+                if command.lease not in self.leases:
+                    return "lease_not_found"
+                if command.lease in self.created_by_puts:
+                    self.created_by_puts[command.lease] = None
+            case AdvanceTime():
+                for lease, deadline in self.created_by_puts.items():
+                    self.created_by_puts[lease] = deadline or command.time_ms + 1000 * self.leases[lease]
+                for deadline, lease in sorted((deadline, lease) for lease, deadline in self.created_by_puts.items())[:1]:
+                    if deadline < command.time_ms:
+                        del self.leases[lease]
+                self.take_ended()
             case RevokeLease():
                 if self.leases.pop(command.lease, None) is None:
                     return "lease_not_found"
@@ -238,7 +281,7 @@ class StoreModel:
             return None if told is None else (told.key, self.row(told.record))
 
         if hasattr(done, "record"):
-            return pair(done.previous)
+            return done.record.value or pair(done.previous)
         if hasattr(done, "deleted_count"):
             return done.deleted_count, [pair(told) for told in done.previous]
         return [pair(told) for told in done.pairs], done.count
@@ -273,6 +316,7 @@ class StoreModel:
             assert found is not None
             keys = {key for key, row in self.rows.items() if row["lease"] == lease}
             assert (ttl_seconds, keys) == (found.ttl_seconds, set(found.keys))
+            assert (self.created_by_puts.get(lease) or 0) == found.deadline_ms
         assert sum(map(self.has_ended, self.rows.values())) == self.store.ended_keys_count
 
     def history_is_equal(self) -> None:
