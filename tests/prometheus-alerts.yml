@@ -12,6 +12,8 @@ tests:
       - {series: 'hraft_store_quota_bytes{job="hraft", cluster="good", instance="g0"}', values: 100x30}
       - {series: 'hraft_store_size_bytes{job="hraft", cluster="bad", instance="b0"}', values: 80x30}
       - {series: 'hraft_store_quota_bytes{job="hraft", cluster="bad", instance="b0"}', values: 100x30}
+      - {series: 'hraft_store_granted_leases{job="hraft", cluster="good", instance="g0"}', values: 79999x30}
+      - {series: 'hraft_store_granted_leases{job="hraft", cluster="bad", instance="b0"}', values: 80000x30}
       # One of two nodes is down, and the other one has a leader.
       - {series: 'up{job="hraft", cluster="degraded", instance="d0"}', values: 0x30}
       - {series: 'up{job="hraft", cluster="degraded", instance="d1"}', values: 1x30}
@@ -24,6 +26,11 @@ tests:
       # No node responds.
       - {series: 'up{job="hraft", cluster="down", instance="x0"}', values: 0x30}
     alert_rule_test:
+      - eval_time: 20m
+        alertname: HraftLeasesRunOut
+        exp_alerts:
+          - exp_labels: {cluster: bad, severity: warning}
+            exp_annotations: {summary: "cluster bad: 80 % or more of all leases are in use, and each lock needs one", runbook: docs/errors.md#hraftleasesrunout}
       - eval_time: 20m
         alertname: HraftStoreFillsUp
         exp_alerts:

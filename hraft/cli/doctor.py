@@ -31,7 +31,7 @@ from hraft.client.errors import ClientError, Forbidden, LoginNeeded
 from hraft.client.results import ClusterView
 from hraft.client.retry import parse_endpoint
 from hraft.errors import BadAddress, DirectoryUnusable, HraftError, in_words
-from hraft.limits import DISK_RESERVE_BYTES, FILES_COUNT, READY_LAG_ENTRIES_COUNT, SNAPSHOT_ENTRIES_COUNT
+from hraft.limits import DISK_RESERVE_BYTES, FILES_COUNT, LEASES_COUNT, READY_LAG_ENTRIES_COUNT, SNAPSHOT_ENTRIES_COUNT
 from hraft.net.addresses import Address, is_loopback, parse_address, url_of
 from hraft.net.tls import CERTIFICATE_WARNING_SECONDS
 
@@ -387,7 +387,7 @@ LOW_DISK_BYTES: Final = 10 * DISK_RESERVE_BYTES
 CLOCK_SECONDS: Final = 3.0
 _RENEW: Final = "renew it and replace the files of --cert and --key; no restart is needed: docs/security.md#renewal"
 _OPEN_SHARE: Final = 0.8
-#: The share of the quota from which the alert HraftStoreFillsUp fires, too.
+#: The share of the quota, and of the leases, from which an alert fires, too.
 _QUOTA_SHARE: Final = 0.8
 
 
@@ -399,7 +399,7 @@ def findings_of_machines(looks: Sequence[Look], has_login: bool, wall: Callable[
     found: list[Finding] = []
     for look in looks:
         if look.status:
-            for part in (_disk(look), _quota(look), _open_files(look), _clock(look), _certificates(look, wall())):
+            for part in (_disk(look), _quota(look), _leases(look), _open_files(look), _clock(look), _certificates(look, wall())):
                 found += part
     return [*found, *_way(looks, has_login)]
 
@@ -435,6 +435,13 @@ def _quota(look: Look) -> Iterator[Finding]:
     else:
         level = Level.WARNING if size_bytes < quota_bytes else Level.PROBLEM
         yield Finding(level, "quota", look.name, seen, "delete keys, or raise the quota: docs/errors.md#quota_exceeded")
+
+
+def _leases(look: Look) -> Iterator[Finding]:
+    count = look.metrics.get("hraft_store_granted_leases", 0)
+    if count >= _QUOTA_SHARE * LEASES_COUNT:
+        seen = f"{count:.0f} of {LEASES_COUNT} leases are in use, and each lock needs one"
+        yield Finding(Level.WARNING, "leases", look.name, seen, "revoke leases: docs/errors.md#hraftleasesrunout")
 
 
 def _open_files(look: Look) -> Iterator[Finding]:

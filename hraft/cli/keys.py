@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import shutil
 import sys
 from collections.abc import Callable
@@ -27,10 +28,6 @@ level_option = click.option(
     default="linearizable",
     show_default=True,
     help="Consistency of the read; stale uses the local data of one node.",
-)
-
-ttl_option = click.option(
-    "--ttl", type=click.IntRange(min=1), help="Delete the key after this many seconds, unless it is set again."
 )
 
 
@@ -67,19 +64,25 @@ def record(pair: KeyValue, with_value: bool = True) -> dict[str, Any]:
 @level_option
 @click.option("--revision", type=click.IntRange(min=1), help="Print the value that the key had at this revision.")
 @click.option("--raw", is_flag=True, help="Print only the value, without a newline.")
+@click.option("--ttl", is_flag=True, help="Print the seconds until the key expires, or none, instead of the value.")
 @pass_session
-def get(session: Session, key: str, level: Any, revision: int | None, raw: bool) -> None:
+def get(session: Session, key: str, level: Any, revision: int | None, raw: bool, ttl: bool) -> None:
     """Print the value of KEY; exit code 1 if it does not exist."""
+    if ttl and (raw or revision is not None):
+        raise click.UsageError("--ttl cannot be used with --raw or --revision")
 
-    async def body(client: Client) -> KeyValue | None:
-        return await client.get(bytes_of(key), level=level, revision=revision)
+    async def body(client: Client) -> tuple[float | None, KeyValue | None]:
+        # In this order, a key that expires in between is missing, and not one that lives for ever.
+        return await client.ttl(bytes_of(key)) if ttl else None, await client.get(bytes_of(key), level=level, revision=revision)
 
-    pair, printing = session.run(body), session.printing
+    (remaining_seconds, pair), printing = session.run(body), session.printing
     if pair is None:
         detail = f"key {shown(bytes_of(key))} {'does not exist' if revision is None else f'did not exist at revision {revision}'}"
         session.fail(KeyNotFound(detail, "" if not printing.is_json else "key_not_found"))
     if printing.is_json:
-        printing.document(record(pair))
+        printing.document({**record(pair), "remaining": remaining_seconds} if ttl else record(pair))
+    elif ttl:
+        printing.line("none" if remaining_seconds is None else str(math.ceil(remaining_seconds)))
     elif raw:
         printing.raw(pair.value)
     elif printing.is_terminal:
@@ -92,7 +95,7 @@ def get(session: Session, key: str, level: Any, revision: int | None, raw: bool)
 @click.argument("key")
 @click.argument("value", required=False)
 @click.option("--lease", type=click.IntRange(min=1), help="Attach the key to this lease, which deletes it on expiry.")
-@ttl_option
+@click.option("--ttl", type=click.IntRange(min=1), help="Delete the key after this many seconds, unless it is set again.")
 @click.option(
     "--if-revision", type=click.IntRange(min=1), help="Write only if this is the revision of the last change of the key."
 )
@@ -127,10 +130,10 @@ def put(
 @click.command()
 @click.argument("key")
 @click.option("--by", type=int, default=1, show_default=True, help="The number to add; it can be negative.")
-@ttl_option
+@click.option("--ttl", type=click.IntRange(min=1), help="Delete the key after this many seconds, unless it expires already.")
 @pass_session
 def increment(session: Session, key: str, by: int, ttl: int | None) -> None:
-    """Add 1 to the number in KEY atomically, and print the sum. A missing key counts as 0, and only then --ttl is used."""
+    """Add 1 to the number in KEY atomically, and print the sum. A missing key counts as 0."""
 
     async def body(client: Client) -> int:
         return await client.increment(bytes_of(key), by, ttl_seconds=ttl)

@@ -32,7 +32,7 @@ from hraft.client.results import (
     TxnDone,
     TxnResult,
 )
-from hraft.client.transactions import Comparison, Delete, Get, Operation, Put, Txn, to_bytes, to_integer
+from hraft.client.transactions import Comparison, Delete, Get, Increment, Operation, Put, Txn, to_bytes, to_integer
 
 T = TypeVar("T")
 
@@ -102,6 +102,7 @@ class _TxnNested(msgspec.Struct):
 
 class _TxnResult(msgspec.Struct):
     put: _TxnPut | None = None
+    increment: _Record | None = None
     delete: _TxnDelete | None = None
     get: _TxnGet | None = None
     txn: _TxnNested | None = None
@@ -109,6 +110,10 @@ class _TxnResult(msgspec.Struct):
 
 class _Txn(_TxnNested, kw_only=True):
     revision: int
+
+
+class _Remaining(msgspec.Struct):
+    remaining: float | None
 
 
 class _Lease(msgspec.Struct):
@@ -187,6 +192,20 @@ def read_pair(body: bytes) -> KeyValue:
     return _read(_Record, body).pair()
 
 
+def read_sum(body: bytes) -> int:
+    """Decode the response to an increment."""
+    value = read_pair(body).value
+    try:
+        return int(value)
+    except ValueError as error:
+        raise BadResponse(f"the sum of an increment is not a number: {value[:40]!r}") from error
+
+
+def read_remaining_seconds(body: bytes) -> float | None:
+    """Decode the response to GET of a time to live or a lease."""
+    return _read(_Remaining, body).remaining
+
+
 def read_put(body: bytes) -> PutResult:
     """Decode the response to PUT of a key."""
     put = _read(_Put, body)
@@ -217,13 +236,15 @@ def read_transaction(body: bytes) -> TxnResult:
 def _operation_done(result: _TxnResult) -> OperationDone:
     if result.put is not None:
         return PutDone(result.put.pair(), result.put.prev.pair() if result.put.prev else None)
+    if result.increment is not None:
+        return PutDone(result.increment.pair())
     if result.delete is not None:
         return DeleteDone(result.delete.deleted, tuple(record.pair() for record in result.delete.prevs))
     if result.get is not None:
         return GetDone(tuple(record.pair() for record in result.get.kvs), result.get.count)
     if result.txn is not None:
         return TxnDone(result.txn.succeeded, tuple(map(_operation_done, result.txn.results)))
-    raise BadResponse("the result of an operation is neither a put, a delete, a get nor a txn")
+    raise BadResponse("the result of an operation is neither a put, an increment, a delete, a get nor a txn")
 
 
 def read_lease(body: bytes) -> LeaseTimes:
@@ -321,14 +342,18 @@ def _comparison(comparison: Comparison) -> dict[str, Any]:
 
 
 def _operation(operation: Operation) -> dict[str, Any]:
-    if not isinstance(operation, Put | Delete | Get | Txn):
-        raise TypeError(f"an operation is a Put, a Delete, a Get or a Txn, and not {operation!r:.80}")
+    if not isinstance(operation, Put | Increment | Delete | Get | Txn):
+        raise TypeError(f"an operation is a Put, an Increment, a Delete, a Get or a Txn, and not {operation!r:.80}")
     if isinstance(operation, Txn):
         return {"txn": transaction_document(operation.compare, operation.then, operation.otherwise)}
+    if isinstance(operation, Increment):
+        key = field_of("key", to_bytes(operation.key, "a key"))
+        return {"increment": {**key, "by": to_integer(operation.by, "by"), **_ttl(operation)}}
     if isinstance(operation, Put):
         put: dict[str, Any] = {
             **field_of("key", to_bytes(operation.key, "a key")),
             **field_of("value", to_bytes(operation.value, "a value")),
+            **_ttl(operation),
         }
         if operation.lease is not None:
             put["lease"] = to_integer(operation.lease, "a lease id")
@@ -340,6 +365,10 @@ def _operation(operation: Operation) -> dict[str, Any]:
     if operation.limit is not None:
         where["limit"] = to_integer(operation.limit, "limit")
     return {"get": {**where, "keys_only": True} if operation.keys_only else where}
+
+
+def _ttl(operation: Put | Increment) -> dict[str, int]:
+    return {} if operation.ttl_seconds is None else {"ttl": to_integer(operation.ttl_seconds, "ttl_seconds")}
 
 
 def _where(operation: Delete | Get) -> dict[str, Any]:
@@ -360,12 +389,12 @@ def _where(operation: Delete | Get) -> dict[str, Any]:
 Pair: TypeAlias = "tuple[str, str | bytes | None]"
 
 
-def key_path(key: str | bytes) -> str:
+def key_path(key: str | bytes, route: str = "kv") -> str:
     """Return the path of a key. Raises BadKey."""
     named = to_bytes(key, "a key")
     if not 1 <= len(named) <= limits.KEY_BYTES:
         raise BadKey(f"a key has 1 to {limits.KEY_BYTES} bytes, and not {len(named)}", "bad_key", 400)
-    return f"/v1/kv/{quote_from_bytes(named, safe='/').replace('.', '%2E')}"
+    return f"/v1/{route}/{quote_from_bytes(named, safe='/').replace('.', '%2E')}"
 
 
 def query_of(pairs: Iterable[Pair]) -> str:

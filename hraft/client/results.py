@@ -61,7 +61,7 @@ class Page(Struct, frozen=True):
 
 
 class PutDone(Struct, frozen=True):
-    """The result of a Put in a transaction. The record has no value."""
+    """The result of a Put or an Increment in a transaction. The record has a value only after an Increment: the sum."""
 
     record: KeyValue
     previous: KeyValue | None = None

@@ -105,12 +105,21 @@ class Compare:
 
 
 class Put(Struct, frozen=True):
-    """Set a key, and attach it to a lease if one is given."""
+    """Set a key, and attach it to a lease if one is given. With `ttl_seconds`, the cluster deletes it after this time."""
 
     key: str | bytes
     value: str | bytes
     lease: int | None = None
     wants_previous: bool = False
+    ttl_seconds: int | None = None
+
+
+class Increment(Struct, frozen=True):
+    """Add `by` to the whole number in a key, as `increment` does. The result is a PutDone whose record has the sum."""
+
+    key: str | bytes
+    by: int = 1
+    ttl_seconds: int | None = None
 
 
 class Delete(Struct, frozen=True):
@@ -144,7 +153,7 @@ class Txn(Struct, frozen=True):
     otherwise: Sequence[Operation] = ()
 
 
-Operation: TypeAlias = Put | Delete | Get | Txn
+Operation: TypeAlias = Put | Increment | Delete | Get | Txn
 
 
 class Fence(Struct, frozen=True):

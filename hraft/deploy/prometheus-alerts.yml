@@ -93,6 +93,13 @@ groups:
         annotations:
           summary: "cluster {{ $labels.cluster }}: the store uses 80 % or more of the quota of {{ $labels.instance }}"
           runbook: docs/errors.md#hraftstorefillsup
+      - alert: HraftLeasesRunOut
+        expr: max by (cluster) (hraft_store_granted_leases) >= 80000
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "cluster {{ $labels.cluster }}: 80 % or more of all leases are in use, and each lock needs one"
+          runbook: docs/errors.md#hraftleasesrunout
       - alert: HraftDiskErrors
         expr: increase(hraft_disk_errors_total[10m]) > 0
         labels: {severity: critical}

@@ -211,6 +211,11 @@ class MachineTests(TestCase):
             found = self.found(metrics={"hraft_store_size_bytes": size, "hraft_store_quota_bytes": 100e6})
             self.assertEqual([(level, "quota", "n1") for level in levels], found)
 
+    def test_leases_that_run_out_are_reported(self) -> None:
+        """Before locks fail."""
+        self.assertEqual([], self.found(metrics={"hraft_store_granted_leases": 79_999.0}))
+        self.assertEqual([(Level.WARNING, "leases", "n1")], self.found(metrics={"hraft_store_granted_leases": 80_000.0}))
+
     def test_a_low_limit_of_open_files_is_reported(self) -> None:
         """Too low a limit, and one that is nearly reached."""
         self.assertEqual([(Level.WARNING, "open files", "n1")], self.found(metrics={"process_max_fds": 1024.0}))

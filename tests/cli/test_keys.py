@@ -42,6 +42,13 @@ class GetTests(TestCase):
         result, out = run(DoubleClient(get=None), "get", "a", is_json=True)
         self.assertEqual((1, "", "key_not_found"), (result.exit_code, out, json.loads(result.stderr)["error"]))
 
+    def test_the_time_that_is_left(self) -> None:
+        """In whole seconds, which are never 0 while there is time."""
+        self.assertEqual("1\n", run(DoubleClient(get=PAIR, ttl=0.2), "get", "a", "--ttl")[1])
+        self.assertEqual("none\n", run(DoubleClient(get=PAIR, ttl=None), "get", "a", "--ttl")[1])
+        self.assertEqual(0.2, json.loads(run(DoubleClient(get=PAIR, ttl=0.2), "get", "a", "--ttl", is_json=True)[1])["remaining"])
+        self.assertEqual(1, run(DoubleClient(get=None, ttl=None), "get", "a", "--ttl")[0].exit_code)
+
     def test_the_level_is_passed_on(self) -> None:
         """A stale read must be asked for, and only then."""
         client = DoubleClient(get=PAIR)

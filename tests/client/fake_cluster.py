@@ -300,6 +300,8 @@ class FakeCluster:
         if path.startswith("/v1/kv/"):
             key = unquote_to_bytes(path[len("/v1/kv/") :])
             return {"GET": self._get, "PUT": self._put, "DELETE": self._delete}[received.method](received, key)
+        if path.startswith(("/v1/increment/", "/v1/ttl/")):  # As hraft 0.2, so that the client does without them.
+            return self._problem(404, "not_found")
         if path == "/v1/kv":
             return self._range(received)
         if path == "/v1/txn":

@@ -16,7 +16,7 @@ from web_doubles import URL, FakeLeaderHint, Served
 
 from hraft.client.client import Client
 from hraft.client.errors import ConditionFailed, LeaseNotFound, Refused
-from hraft.client.transactions import Compare, Delete, Get, Put
+from hraft.client.transactions import Compare, Delete, Get, Increment, Put
 from hraft.client.twisted_client import TwistedDriver
 from hraft.kv.commands import CloseSession
 from tests.client.fake_cluster import RequestBody
@@ -55,6 +55,27 @@ class ClientAndWebTests(SynchronousTestCase):
         for _ in range(20):
             self.agent.flush()
         return self.failureResultOf(under_way, kind).value
+
+    def test_counters(self) -> None:
+        """Each increment is one entry. A counter that was reset gets its time to live again."""
+        self.assertEqual([1, 6, -4], [self.done(self.client.increment(BINARY, by)) for by in (1, 5, -10)])
+        self.assertEqual(10**30 - 4, self.done(self.client.increment(BINARY, 10**30)))
+        self.assertEqual(4, self.node.state_machine.revision)
+        self.done(self.client.put("rate", " 0\n"))
+        self.assertEqual([1, 2], [self.done(self.client.increment("rate", ttl_seconds=seconds)) for seconds in (60, 10)])
+        self.assertEqual([30, None, None], [self.done(self.client.ttl(key)) for key in ("rate", BINARY, "missing")])
+        self.done(self.client.put("colour", "blue"))
+        error = self.fails(Refused, self.client.increment("colour"))
+        self.assertEqual(("not_a_number", True), (error.code, "the value of 'colour' is 'blue'" in str(error)))
+        self.assertEqual("bad_request", self.fails(Refused, self.client.increment("rate", 10**1000)).code)
+
+    def test_counters_and_times_to_live_in_a_transaction(self) -> None:
+        """Each key has its own time."""
+        then = [Put("a", "1", ttl_seconds=10), Put("b", "1", ttl_seconds=20), Increment("c", -(10**30), ttl_seconds=40)]
+        self.assertEqual(str(-(10**30)), self.done(self.client.txn(then=then)).results[2].record.text)
+        self.assertEqual([5, 10, 20], [self.done(self.client.ttl(key)) for key in "abc"])
+        self.assertEqual("bad_body", self.fails(Refused, self.client.txn(then=[Put("a", "1", lease=2, ttl_seconds=1)])).code)
+        self.assertEqual("key_written_twice", self.fails(Refused, self.client.txn(then=[Increment("c"), Delete("c")])).code)
 
     def test_any_key_and_value(self) -> None:
         """What JSON, paths and queries do to bytes, both undo alike."""

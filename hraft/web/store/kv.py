@@ -13,7 +13,7 @@ from hraft import limits
 from hraft.http.messages import JSON, REVALIDATE, REVISION, Request, Response, headers_of
 from hraft.http.problems import NOT_DONE, Problem
 from hraft.http.turns import Steps
-from hraft.kv.commands import Compare, DeleteRange, GetRange, Put, Set, Transaction
+from hraft.kv.commands import Compare, DeleteRange, GetRange, Increment, Put, Set, Transaction
 from hraft.kv.encoding import Base64, Text, split
 from hraft.kv.records import Record
 from hraft.kv.results import DeleteDone, GetDone, PutDone, Result, Transacted, Written
@@ -34,6 +34,7 @@ from hraft.web.parameters import (
     IF_MATCH,
     IF_NONE_MATCH,
     RANGE,
+    Amount,
     Bytes,
     Flag,
     Number,
@@ -59,7 +60,12 @@ LEASE: Final = Number("lease", "the lease whose expiry deletes the key", lowest=
 TTL: Final = Number(
     "ttl", "delete the key after this many seconds, unless it is set again", lowest=1, highest=limits.LEASE_TTL_SECONDS
 )
+NEW_TTL: Final = Number(
+    "ttl", "delete the key after this many seconds, unless it expires already", lowest=1, highest=limits.LEASE_TTL_SECONDS
+)
+BY: Final = Amount("by", "the number to add, which may be negative; 1 by default")
 
+_INCREMENT: Final = QueryParameters((BY, NEW_TTL, REDIRECT), (IDEMPOTENCY_KEY,))
 _GET: Final = QueryParameters((*FRESHNESS, RAW, REVISION_READ), (IF_NONE_MATCH,))
 _PUT: Final = QueryParameters((LEASE, TTL, PREV, REDIRECT), (IF_MATCH, IF_NONE_MATCH, IDEMPOTENCY_KEY))
 _DELETE: Final = QueryParameters((PREV, REDIRECT), (IF_MATCH, IDEMPOTENCY_KEY))
@@ -94,13 +100,13 @@ class KeyValueApi:
     )
     def get(self, request: Request, key: bytes) -> Plan[Response]:
         """Return the value and revisions of a key, or only the value with `raw`."""
-        key, query = _checked(key), _GET.of(request)
+        key, query = checked_key(key), _GET.of(request)
         is_raw, revision = RAW.of(query), REVISION_READ.of(query)
 
         def answer(store: KeyValueStore) -> Response | Steps[Response]:
             record = store.get(key) if revision is None else _earlier(store, key, revision)
             if record is None:
-                raise _not_found(key)
+                raise key_not_found(key)
             if request.headers and is_unchanged(request, record.mod_revision):
                 return Response(304, (REVALIDATE,), varying=(etag(record.mod_revision),))
             if is_raw:
@@ -122,7 +128,7 @@ class KeyValueApi:
     )
     def put(self, request: Request, key: bytes) -> Plan[Response]:
         """Set a key if the conditions of the request hold."""
-        key, query = _checked(key), _PUT.of(request)
+        key, query = checked_key(key), _PUT.of(request)
         put = Put(key, request.body, LEASE.of(query) or 0, PREV.of(query))
         if (ttl_seconds := TTL.of(query)) is not None:
             if put.lease:
@@ -156,6 +162,29 @@ class KeyValueApi:
 
         return Write(once(request, command), done, location(request, query))
 
+    @app.route("/v1/increment/<path:key>", methods=["POST"])
+    @Endpoint(
+        WRITER,
+        "Add to the whole number in a key",
+        parameters=_INCREMENT,
+        responses={200: RecordDocument},
+        problems=("not_a_number", "upgrade_needed"),
+    )
+    def increment(self, request: Request, key: bytes) -> Plan[Response]:
+        """Return the record with the sum. Not a PUT, which proxies repeat."""
+        key, query = checked_key(key), _INCREMENT.of(request)
+        if request.body:
+            raise bad("an increment has no body: pass the number as ?by=")
+        ttl_seconds = NEW_TTL.of(query) or 0
+        increment = Increment(key, BY.of(query), ttl_seconds, request.user if ttl_seconds else "")
+
+        def done(result: Result) -> Response:
+            revision, operation = _first(result, key)
+            assert isinstance(operation, PutDone)
+            return json_response(record_document(key, operation.record), 200, (REVISION, b"%d" % revision), etag(revision))
+
+        return Write(once(request, Transaction((), (increment,))), done, location(request, query))
+
     @app.route("/v1/kv/<path:key>", methods=["DELETE"])
     @Endpoint(
         WRITER,
@@ -166,7 +195,7 @@ class KeyValueApi:
     )
     def delete(self, request: Request, key: bytes) -> Plan[Response]:
         """Delete a key if the conditions of the request hold."""
-        key, query = _checked(key), _DELETE.of(request)
+        key, query = checked_key(key), _DELETE.of(request)
         wants_previous = PREV.of(query)
         delete = DeleteRange(key, None, wants_previous)
 
@@ -174,7 +203,7 @@ class KeyValueApi:
             revision, operation = _first(result, key)
             assert isinstance(operation, DeleteDone)
             if not operation.deleted_count:
-                raise _not_found(key, revision)
+                raise key_not_found(key, revision)
             document = DeletedDocument(operation.deleted_count, revision)
             if wants_previous:
                 document.prev = pair_document(operation.previous[0])
@@ -223,7 +252,7 @@ def _first(result: Result, key: bytes) -> tuple[int, Any]:
     )
 
 
-def _checked(key: bytes) -> bytes:
+def checked_key(key: bytes) -> bytes:
     """Return the key of a path. Raise Problem if it is empty or too long."""
     if not key:
         raise bad_key("the key is missing from the path; use /v1/kv/NAME, or /v1/kv for all keys")
@@ -232,7 +261,7 @@ def _checked(key: bytes) -> bytes:
     return key
 
 
-def _not_found(key: bytes, revision: int | None = None) -> Problem:
+def key_not_found(key: bytes, revision: int | None = None) -> Problem:
     headers = None if revision is None else {REVISION: str(revision)}
     return Problem(404, "key_not_found", f"key {key[:40].decode('utf-8', 'replace')!r} does not exist", headers, outcome=NOT_DONE)
 

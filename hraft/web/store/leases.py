@@ -1,10 +1,11 @@
-"""/v1/leases and /v1/sessions: leases, which delete their keys when they expire, and client sessions for safe retries.
+"""/v1/leases, /v1/ttl and /v1/sessions: leases, which delete their keys when they expire, and client sessions for safe retries.
 
 The leader keeps the time of leases (`hraft.server.lease_expiry`).
 """
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Annotated, Any, Final, Protocol
 
 import msgspec
@@ -16,13 +17,15 @@ from hraft.errors import LeaseNotFound
 from hraft.http.messages import REVISION, Request, Response
 from hraft.http.turns import Steps
 from hraft.kv.commands import CloseSession, GrantLease, OpenSession, RevokeLease
+from hraft.kv.encoding import split
 from hraft.kv.results import LeaseEnded, LeaseGranted, Result, SessionOpened
 from hraft.kv.store import KeyValueStore
-from hraft.web.bodies import DeletedDocument, decoded, encoded_items, json_response
+from hraft.web.bodies import DeletedDocument, KeyDocument, decoded, encoded_items, json_response
 from hraft.web.parameters import NO_PARAMETERS, Number, QueryParameters, number_in
-from hraft.web.permissions import ALL_KEYS, READER, WRITER, OfLease
+from hraft.web.permissions import ALL_KEYS, READER, WRITER, Keys, OfLease
 from hraft.web.plans import FRESHNESS, IDEMPOTENCY_KEY, REDIRECT, Call, Plan, Read, Write, freshness, location, once
 from hraft.web.routing import Endpoint
+from hraft.web.store.kv import checked_key, key_not_found
 
 AFTER: Final = Number("after", "only leases with a higher id: `next` of the previous page")
 LIMIT: Final = Number("limit", "maximum number of leases", lowest=1, highest=limits.PAGE_KEYS_COUNT)
@@ -72,6 +75,13 @@ class LeaseDocument(TimesDocument):
 
     keys: list[str | dict[str, bytes]]
     keys_count: int
+
+
+class TtlDocument(KeyDocument):
+    """The time to live of a key and the seconds that are left of it; null for a key that does not expire."""
+
+    ttl: int | None = None
+    remaining: float | None = None
 
 
 class ListedDocument(GrantedDocument):
@@ -156,6 +166,30 @@ class LeaseApi:
             return json_response(document, 200, (REVISION, b"%d" % revision))
 
         return Call(lambda _: self._clock.times(lease).addCallback(read), touches)
+
+    @app.route("/v1/ttl/<path:key>", methods=["GET"])
+    @Endpoint(READER, "The time until a key expires", responses={200: TtlDocument}, problems=("key_not_found",))
+    def ttl(self, request: Request, key: bytes) -> Plan[Response]:
+        """Return the time of a key's lease. It does not matter whose lease that is."""
+        NO_PARAMETERS.of(request)
+        document = TtlDocument(*split(checked_key(key)))
+
+        async def ask(lease: int) -> Plan[Response]:
+            try:
+                times: LeaseTimes = await self._clock.times(lease)
+            except LeaseNotFound:  # The key has just expired, or was set again.
+                return Read(touches, partial(answer, ended_lease=lease))
+            document.ttl, document.remaining = times.ttl_seconds, times.remaining_seconds
+            return json_response(document)
+
+        def answer(store: KeyValueStore, ended_lease: int = 0) -> Plan[Response]:
+            record = store.get(key)
+            if record is None or (record.lease and record.lease == ended_lease):
+                raise key_not_found(key)
+            return Call(lambda _: ask(record.lease)) if record.lease else json_response(document)
+
+        touches = (Keys(key),)
+        return Read(touches, answer)
 
     @app.route("/v1/leases", methods=["GET"])
     @Endpoint(READER, "List leases in pages", _LIST, None, {200: LeasesDocument}, ("too_stale", "catching_up"))

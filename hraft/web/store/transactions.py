@@ -16,6 +16,7 @@ from hraft.kv.commands import (
     Compare,
     DeleteRange,
     GetRange,
+    Increment,
     Operation,
     Put,
     Relation,
@@ -23,6 +24,7 @@ from hraft.kv.commands import (
     Transaction,
     TransactionTooLarge,
 )
+from hraft.kv.counters import number_in, value_of
 from hraft.kv.encoding import Base64, Text, joined, optional, split
 from hraft.kv.results import DeleteDone, OperationDone, PutDone, Result, Transacted, TransactionDone
 from hraft.web.bodies import (
@@ -33,6 +35,7 @@ from hraft.web.bodies import (
     json_response,
     members_count,
     pair_document,
+    record_document,
     record_documents,
 )
 from hraft.web.parameters import QueryParameters, bad_key, check_not_all, ends
@@ -48,6 +51,7 @@ _EXAMPLE: Final = (
 _MEMBERS_COUNT: Final = 4_000
 
 _Number: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
+_Ttl: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=limits.LEASE_TTL_SECONDS)]
 _Positive: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=2**63 - 1)]
 
 
@@ -109,13 +113,29 @@ class PutBody(msgspec.Struct, forbid_unknown_fields=True):
     prev: bool = False
     ignore_value: bool = False
     ignore_lease: bool = False
+    ttl: _Ttl | None = None
 
-    def operation(self) -> Put:
+    def operation(self, user: str) -> Put:
         key = _checked(joined(self.key, self.key_base64), 1)
         value = optional(self.value, self.value_base64)
-        if (value is None) != self.ignore_value or (self.lease and self.ignore_lease):
-            raise ValueError("a put needs a value or ignore_value, and must not have both a lease and ignore_lease")
-        return Put(key, value or b"", self.lease or 0, self.prev, self.ignore_value, self.ignore_lease)
+        if (value is None) != self.ignore_value or sum(map(bool, (self.lease, self.ignore_lease, self.ttl))) > 1:
+            raise ValueError("a put needs a value or ignore_value, and can have only one of lease, ignore_lease and ttl")
+        put = Put(key, value or b"", self.lease or 0, self.prev, self.ignore_value, self.ignore_lease)
+        return msgspec.structs.replace(put, ttl_seconds=self.ttl, owner=user) if self.ttl else put
+
+
+class IncrementBody(msgspec.Struct, forbid_unknown_fields=True):
+    """Add to the whole number in a key. `ttl` applies if the key does not expire yet."""
+
+    key: Text = UNSET
+    key_base64: Base64 = UNSET
+    by: int = 1
+    ttl: _Ttl | None = None
+
+    def operation(self, user: str) -> Increment:
+        if number_in(value_of(self.by)) is None:
+            raise ValueError("an increment can have at most 1,000 digits")
+        return Increment(_checked(joined(self.key, self.key_base64), 1), self.by, self.ttl or 0, user if self.ttl else "")
 
 
 class _RangeBody(msgspec.Struct, forbid_unknown_fields=True):
@@ -149,7 +169,7 @@ class DeleteBody(_RangeBody, forbid_unknown_fields=True):
     prev: bool = False
     all: bool = False
 
-    def operation(self) -> DeleteRange:
+    def operation(self, user: str) -> DeleteRange:
         start, end = self.range()
         if not self.all:
             check_not_all(start, end)
@@ -162,7 +182,7 @@ class GetBody(_RangeBody, forbid_unknown_fields=True):
     limit: _Positive | None = None
     keys_only: bool = False
 
-    def operation(self) -> GetRange:
+    def operation(self, user: str) -> GetRange:
         return GetRange(*self.range(), self.limit, self.keys_only)
 
 
@@ -170,15 +190,16 @@ class OperationBody(msgspec.Struct, forbid_unknown_fields=True):
     """Exactly one operation."""
 
     put: PutBody | UnsetType = UNSET
+    increment: IncrementBody | UnsetType = UNSET
     delete: DeleteBody | UnsetType = UNSET
     get: GetBody | UnsetType = UNSET
     txn: TransactionBody | UnsetType = UNSET
 
-    def operation(self) -> Operation:
-        bodies = [body for body in (self.put, self.delete, self.get, self.txn) if body is not UNSET]
+    def operation(self, user: str) -> Operation:
+        bodies = [body for body in (self.put, self.increment, self.delete, self.get, self.txn) if body is not UNSET]
         if len(bodies) != 1:
-            raise ValueError("an operation must be exactly one of put, delete, get and txn")
-        return bodies[0].operation()
+            raise ValueError("an operation must be exactly one of put, increment, delete, get and txn")
+        return bodies[0].operation(user)
 
 
 class TransactionBody(msgspec.Struct, forbid_unknown_fields=True):
@@ -188,9 +209,9 @@ class TransactionBody(msgspec.Struct, forbid_unknown_fields=True):
     then: list[OperationBody] = []
     otherwise: list[OperationBody] = msgspec.field(name="else", default_factory=list)
 
-    def operation(self) -> Transaction:
+    def operation(self, user: str) -> Transaction:
         """Return the transaction for the store. Raise ValueError or Problem if it is invalid."""
-        then, otherwise = (tuple(each.operation() for each in listed) for listed in (self.then, self.otherwise))
+        then, otherwise = (tuple(each.operation(user) for each in listed) for listed in (self.then, self.otherwise))
         return Transaction(tuple(each.compare() for each in self.compare), then, otherwise)
 
 
@@ -221,6 +242,7 @@ class OperationResult(msgspec.Struct):
     """The result of one operation."""
 
     put: PutResult | UnsetType = UNSET
+    increment: RecordDocument | UnsetType = UNSET
     delete: DeleteResult | UnsetType = UNSET
     get: GetResult | UnsetType = UNSET
     txn: NestedResult | UnsetType = UNSET
@@ -257,12 +279,15 @@ class TransactionApi:
         parameters=_PARAMETERS,
         body=TransactionBody,
         responses={200: TransactionDocument},
-        problems=("lease_not_found", "too_many_keys", "result_too_large", "too_many_operations", "key_written_twice"),
+        problems=(
+            *("lease_not_found", "too_many_keys", "result_too_large", "too_many_operations", "key_written_twice"),
+            *("not_a_number", "upgrade_needed"),
+        ),
     )
     def post(self, request: Request) -> Plan[Response]:
         """Run a transaction, and return the result of each operation."""
         query = _PARAMETERS.of(request)
-        transaction = transaction_of(request.body)
+        transaction = transaction_of(request.body, request.user)
 
         def answer(result: Result) -> Steps[Response]:
             assert isinstance(result, Transacted)
@@ -273,13 +298,13 @@ class TransactionApi:
         return Write(once(request, transaction), answer, location(request, query))
 
 
-def transaction_of(body: bytes) -> Transaction:
-    """Decode and check a transaction. Raise Problem if it is invalid."""
+def transaction_of(body: bytes, user: str = "") -> Transaction:
+    """Decode and check a transaction, whose new leases belong to the user. Raise Problem if it is invalid."""
     if members_count(body) > _MEMBERS_COUNT:
         raise _too_large("the transaction has too many comparisons and operations")
     wanted = decoded(_decoder, body, _EXAMPLE)
     try:
-        transaction = wanted.operation()
+        transaction = wanted.operation(user)
     except ValueError as error:
         raise bad_body(str(error)) from error
     try:
@@ -305,6 +330,8 @@ def _results(transaction: Transaction, done: Transacted | TransactionDone) -> St
 
 def _result(operation: Operation, outcome: OperationDone) -> Steps[OperationResult]:
     if isinstance(outcome, PutDone):
+        if isinstance(operation, Increment):
+            return OperationResult(increment=record_document(operation.key, outcome.record))
         assert isinstance(operation, Put)
         put = PutResult(*split(operation.key), prev=pair_document(outcome.previous) if operation.wants_previous else UNSET)
         fill(put, outcome.record, has_value=False)
