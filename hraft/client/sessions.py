@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import threading
 from collections import deque
+from contextlib import suppress
 from dataclasses import dataclass, field
 from weakref import WeakSet
 
@@ -32,6 +33,7 @@ from hraft.client.retry import (
 #: If the cluster forgets so many new sessions at once, it has too many clients.
 _NEW_SESSIONS_COUNT = 3
 _EXPIRED = ("session_expired", "serial_expired", WRONG_CLUSTER)
+_NOTHING = b'{"compare":[],"then":[],"else":[]}'
 
 
 @dataclass(eq=False)
@@ -95,6 +97,8 @@ class Sessions:
                     key = ("Idempotency-Key", f"{session.client_id}/{serial}")
                     keyed = replace(request, headers=(*request.headers, key), is_repeatable=True, cluster=session.cluster)
                     response = await self._caller.call(keyed, deadline)
+                    if response.had_unknown_outcome and response.status in (404, 409) and _is_unsupported(response):
+                        response = await self._settled(keyed, key, response, deadline)
                 finally:
                     self._done(session, serial)
                 if response.status == 507 and response.had_unknown_outcome:
@@ -120,6 +124,21 @@ class Sessions:
                 self._session, self._is_opening = None, False
                 self._wake_up()
             raise
+
+    async def _settled(self, keyed: Request, key: tuple[str, str], refusal: Response, deadline: float) -> Response:
+        """Return the result of a write whose retry reached a node without support for it, or a refusal that is certain.
+
+        An earlier attempt may have reached an upgraded node, or may still do so. An empty transaction with the same serial
+        prevents that, or shows that it has happened.
+        """
+        empty = replace(keyed, method="POST", path="/v1/txn", query="", headers=(key,), body=_NOTHING)
+        with suppress(Unavailable):
+            if (await self._caller.call(empty, deadline)).status == 200:
+                return replace(refusal, had_unknown_outcome=False)
+            response = await self._caller.call(keyed, deadline)
+            if response.status < 300:
+                return response
+        raise OutcomeUnknown(f"the outcome of {keyed.method} {keyed.path} is unknown: the cluster was upgraded before its retry")
 
     async def close(self, deadline: float) -> None:
         """Close the session."""
@@ -216,3 +235,7 @@ def _after_fork() -> None:
 
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_after_fork)
+
+
+def _is_unsupported(response: Response) -> bool:
+    return problem_document(response).get("code") in ("not_found", "upgrade_needed")
