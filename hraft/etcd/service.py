@@ -390,11 +390,11 @@ class EtcdService:
         return Call(ask, (OfLease(message.id, shows_keys=message.keys),))
 
     def list_leases(self, message: None, request: Request) -> Plan[LeaseLeasesResponse]:
-        """Return all leases."""
+        """Return all leases, but of those of keys with a time to live only as many as fit into one message."""
 
         def answer(store: KeyValueStore) -> Steps[LeaseLeasesResponse]:
             response = LeaseLeasesResponse(self.header(store.revision), [])
-            for number, lease in enumerate(store.leases_after(0), 1):
+            for number, lease in enumerate(store.leases_after(0, expiring_count=limits.LEASES_COUNT), 1):
                 response.leases.append(LeaseStatus(lease))
                 if number % STEP_RECORDS_COUNT == 0:
                     yield

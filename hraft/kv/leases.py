@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from heapq import merge
-from itertools import takewhile
+from itertools import islice, takewhile
 from operator import itemgetter
 
 import msgspec
+from sortedcontainers import SortedList
 
 from hraft import limits
 from hraft.feature_level import FEATURE_LEVEL
@@ -50,6 +51,7 @@ class Leases:
         self._granted: dict[int, Lease] = {}
         #: The leases that end without keys. There may be millions, which must not slow down the others.
         self._expiring: dict[int, Lease] = {}
+        self._expiring_ids = SortedList()
         self.deadlines = Deadlines()
         #: The number of leases of each owner: of those that were granted, and of all.
         self._granted_counts: Counter[str] = Counter()
@@ -88,12 +90,21 @@ class Leases:
     def get(self, lease: int) -> Lease | None:
         return self._granted.get(lease) or self._expiring.get(lease)
 
-    def after(self, lease: int, only_granted: bool = False) -> list[int]:
-        """Return the ids above this one in order, without visiting others."""
+    def after(self, lease: int, expiring_count: int | None = None) -> list[int]:
+        """Return the ids above this one in order, without visiting others: those that were granted, and the first of the rest."""
         found = list(takewhile(lease.__lt__, reversed(self._granted)))
-        if not only_granted:
-            found += takewhile(lease.__lt__, reversed(self._expiring))
+        if expiring_count != 0:
+            found += islice(self._expiring_ids.irange(lease + 1), expiring_count)
         found.sort()
+        return found
+
+    def expired(self, keys_count: int) -> list[int]:
+        """Return the first leases whose deadline has passed, until so many keys would wait for their deletion."""
+        found, keys_count = [], keys_count - self.ended_keys_count
+        for lease in self.deadlines.expired(max(0, keys_count)):
+            if keys_count > 0:
+                found.append(lease)
+                keys_count -= len(self._expiring[lease].keys)
         return found
 
     @property
@@ -123,6 +134,7 @@ class Leases:
         """Add a lease whose id is above all others."""
         if lease.ends_without_keys:
             self._expiring[lease_id] = lease
+            self._expiring_ids.add(lease_id)
             self.deadlines.add(lease_id, lease.deadline_ms)
         else:
             self._granted[lease_id] = lease
@@ -136,6 +148,7 @@ class Leases:
         if ended is None:
             return 0
         if ended.ends_without_keys:
+            self._expiring_ids.remove(lease)
             self.deadlines.remove(lease, ended.deadline_ms)
         else:
             self._granted_counts[ended.owner] -= 1

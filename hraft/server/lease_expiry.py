@@ -173,7 +173,7 @@ class LeaseClock:
     def _leases_after(self, lease: int) -> list[int]:
         """Return the leases above this one whose time this leader measures."""
         store = self._store()
-        return store.leases_after(lease, only_granted=store.keeps_deadlines)
+        return store.leases_after(lease, expiring_count=0 if store.keeps_deadlines else None)
 
     # --- notifications ---------------------------------------------------------------------------
 

@@ -189,6 +189,17 @@ def test_each_put_of_a_transaction_has_its_own_time_to_live() -> None:
         assert [4, 9] == [each.apply(index, encode_command(GrantLease(1))).lease for index in (3, 9)]
 
 
+def test_expiry_ends_no_more_leases_than_it_can_empty() -> None:
+    """Otherwise ended leases would pile up, and each entry visits them all."""
+    store = KeyValueStore(StoreLimits(lease_slice_keys_count=4))
+    for index in range(1, 21):
+        puts = tuple(Put(b"%d/%d" % (index, number), b"", ttl_seconds=1) for number in range(3))
+        store.apply(index, encode_command(Transaction(then=puts), FEATURE_LEVEL))
+    assert [6, 7] == store.leases_after(5, expiring_count=2)
+    results = [store.apply(21, encode_command(AdvanceTime(time_ms), FEATURE_LEVEL)) for time_ms in (1, *[2000] * 15)]
+    assert (2, 0) == (max(result.remaining_count for result in results), store.count())
+
+
 def test_the_format_with_the_time_is_written_only_with_deadlines() -> None:
     """hraft 0.2 can restore all other backups."""
     store = with_a_ttl(FEATURE_LEVEL)

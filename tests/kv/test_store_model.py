@@ -207,7 +207,7 @@ class StoreModel:
                 for lease, deadline in self.created_by_puts.items():
                     self.created_by_puts[lease] = deadline or command.time_ms + 1000 * self.leases[lease]
                 for deadline, lease in sorted((deadline, lease) for lease, deadline in self.created_by_puts.items())[:1]:
-                    if deadline < command.time_ms:
+                    if deadline < command.time_ms and not any(map(self.has_ended, self.rows.values())):
                         del self.leases[lease]
                 self.take_ended()
             case RevokeLease():

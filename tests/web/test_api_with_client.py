@@ -12,12 +12,13 @@ from treq.testing import RequestTraversalAgent
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 from twisted.web.resource import Resource
-from web_doubles import URL, FakeLeaderHint, Served
+from web_doubles import URL, FakeLeaderHint, FakeLeaseClock, Served
 
 from hraft.client.client import Client
 from hraft.client.errors import ConditionFailed, LeaseNotFound, Refused
 from hraft.client.transactions import Compare, Delete, Get, Increment, Put
 from hraft.client.twisted_client import TwistedDriver
+from hraft.kv import commands
 from hraft.kv.commands import CloseSession
 from tests.client.fake_cluster import RequestBody
 
@@ -68,6 +69,19 @@ class ClientAndWebTests(SynchronousTestCase):
         error = self.fails(Refused, self.client.increment("colour"))
         self.assertEqual(("not_a_number", True), (error.code, "the value of 'colour' is 'blue'" in str(error)))
         self.assertEqual("bad_request", self.fails(Refused, self.client.increment("rate", 10**1000)).code)
+
+    def test_the_time_of_a_key_that_is_set_all_the_time(self) -> None:
+        """Each put replaces its lease, also while the leader is asked for the time of the last one."""
+        times = FakeLeaseClock.times
+
+        def set_again(clock: FakeLeaseClock, lease: int) -> Any:
+            put = commands.Transaction((), (commands.Put(b"a", b"", ttl_seconds=60),))
+            self.node.submit(commands.encode_command(put, 2))
+            return times(clock, lease)
+
+        self.done(self.client.put("a", "", ttl_seconds=60))
+        self.patch(FakeLeaseClock, "times", set_again)
+        self.assertEqual(60, self.done(self.client.ttl("a")))
 
     def test_counters_and_times_to_live_in_a_transaction(self) -> None:
         """Each key has its own time."""

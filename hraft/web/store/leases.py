@@ -186,6 +186,11 @@ class LeaseApi:
             record = store.get(key)
             if record is None or (record.lease and record.lease == ended_lease):
                 raise key_not_found(key)
+            lease = store.lease(record.lease)
+            if ended_lease and lease is not None and lease.ends_without_keys and record.lease > ended_lease:
+                # It got this time during the request. Asking again would never end for a key that is set all the time.
+                document.ttl = document.remaining = lease.ttl_seconds
+                return json_response(document)
             return Call(lambda _: ask(record.lease)) if record.lease else json_response(document)
 
         touches = (Keys(key),)
@@ -199,7 +204,7 @@ class LeaseApi:
         after, limit = AFTER.of(query) or 0, LIMIT.of(query) or limits.PAGE_KEYS_DEFAULT_COUNT
 
         def answer(store: KeyValueStore) -> Steps[Response]:
-            revision, ids = store.revision, store.leases_after(after)
+            revision, ids = store.revision, store.leases_after(after, expiring_count=limit + 1)
             page = ((lease, found) for lease in ids[:limit] if (found := store.lease(lease)) is not None)
             listed = yield from encoded_items(ListedDocument(lease, found.ttl_seconds, len(found.keys)) for lease, found in page)
             document = LeasesDocument(listed, ids[limit - 1] if len(ids) > limit else None)

@@ -75,7 +75,7 @@ def _listed(store: KeyValueStore, prefix: bytes, limit: int) -> Steps[Response]:
     revision = store.revision
     queues: dict[tuple[bytes, Kind], list[_Entry]] = {}
     seen_count = 0
-    for lease in store.leases_after(0, only_granted=True):
+    for lease in store.leases_after(0, expiring_count=0):
         found = store.lease(lease)
         for key in () if found is None else tuple(found.keys):
             lock = lock_of(key, lease) if key.startswith(prefix) else None
