@@ -130,4 +130,30 @@ async def once(worker: Worker) -> None:
             load.locks.period_done(job, period)
 
 
-CALLS: tuple[Callable[[Worker], Awaitable[None]], ...] = (write_and_read, cancel, watch, lease, lock, semaphore, once)
+async def count(worker: Worker) -> None:
+    """An increment is above all that were acknowledged before it, and no attempt counts twice."""
+    load, before = worker.load, worker.load.highest_sum
+
+    async def attempt() -> int | None:
+        load.increments_count += 1
+        return await load.driver.increment(f"counters/{load.driver.name}")
+
+    total = await load.until_done("an increment", attempt)
+    if total is not None:
+        if not before < total <= load.increments_count:
+            raise Violation(f"wrong count: {load.increments_count} increments have returned {before}, and then {total}")
+        load.highest_sum = max(total, load.highest_sum)
+
+
+async def expire(worker: Worker) -> None:
+    """A key with a time to live loses its time no faster than the time passes."""
+    load, key, began_seconds = worker.load, f"expiring/{worker.key}", time.monotonic()
+    remaining_seconds = await load.until_done("a put with a ttl", lambda: load.driver.put_with_ttl(key))
+    if remaining_seconds is not None and remaining_seconds < TTL_SECONDS - (time.monotonic() - began_seconds) - 0.01:
+        raise Violation(f"missing write: {key} has only {remaining_seconds} s of {TTL_SECONDS} s left")
+
+
+CALLS: tuple[Callable[[Worker], Awaitable[None]], ...] = (
+    *(write_and_read, cancel, watch, lease),
+    *(lock, semaphore, once, count, expire),
+)

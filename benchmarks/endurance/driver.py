@@ -100,6 +100,14 @@ class Driver(ABC):
         """Acquire a lock with several holders; None if other clients hold it, or if this client has no such locks."""
         return None
 
+    async def increment(self, key: str) -> int | None:
+        """Add 1, and return the sum; None if this client has no counters."""
+        return None
+
+    async def put_with_ttl(self, key: str) -> float | None:
+        """Set a key for TTL_SECONDS, and return the time that it has then, 0 if it is gone; None if this client cannot."""
+        return None
+
     async def once(self, job: str, period: int) -> Held | None:
         """Begin a job, whose `release` marks the period as done. None if it is done or busy, or if this client has no jobs."""
         return None

@@ -89,6 +89,13 @@ class HraftDriver(Driver):
             raise
         return Held(fence.revision, partial(self.call, lock.release))
 
+    async def increment(self, key: str) -> int:
+        return int(await self.call(self.client.increment, key))
+
+    async def put_with_ttl(self, key: str) -> float:
+        await self.call(self.client.put, key, b"", ttl_seconds=TTL_SECONDS)
+        return float(await self.call(self.client.ttl, key) or 0)
+
     async def once(self, job: str, period: int) -> Held | None:
         run = await self.call(self.client.once, job, str(period), ttl_seconds=TTL_SECONDS, timeout_seconds=LOCK_WAIT_SECONDS)
         enter, leave = (run.__enter__, run.__exit__) if hasattr(run, "__enter__") else (run.__aenter__, run.__aexit__)

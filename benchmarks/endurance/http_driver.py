@@ -124,6 +124,9 @@ class HttpDriver(Driver):
     async def grant(self) -> int:
         return int((await self._ask("POST", "/v1/leases", b'{"ttl":%d}' % TTL_SECONDS))["id"])
 
+    async def increment(self, key: str) -> int:
+        return int((await self._ask("POST", f"/v1/increment/{key}"))["value"])
+
     async def renew(self, lease: int) -> None:
         await self._ask("POST", f"/v1/leases/{lease}/keepalive")
 

@@ -168,16 +168,15 @@ class Probe:
 
 PROBES = (
     Probe(watch_without_majority, "five seconds without a leader end gRPC watches with an error that clients take as final"),
-    Probe(contended_counter, "the log entries of increment grow with the square of the callers"),
+    Probe(contended_counter),
     Probe(equal_shares),
     Probe(many_watches_in_one_stream, "the 1,537th watch of a gRPC stream ends all earlier ones"),
     Probe(many_streams, "with 1,000 open gRPC streams, further calls wait without an error", 5.0),
     Probe(renewals_with_a_stream_each, "gRPC streams that are reset after their response count as an attack"),
     Probe(many_leases_in_one_stream, "the renewals in one gRPC stream wait for each other", 40.0, is_long=True),
-    Probe(ttl_with_new_leaders, "each new leader starts the ttl of a key again", 40.0, is_long=True),
+    Probe(ttl_with_new_leaders, expected_seconds=40.0, is_long=True),
     Probe(long_queue),
-    # The last one, because it leaves no leases for others.
-    Probe(many_keys_with_ttl, "keys with a ttl use up the leases that locks need", 180.0, is_long=True),
+    Probe(many_keys_with_ttl, expected_seconds=300.0, is_long=True),
 )
 
 

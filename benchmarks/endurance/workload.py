@@ -28,6 +28,8 @@ class Workload:
         #: The keys that `write` sets and the watch follows. They are never deleted.
         self.prefix = f"{driver.name}/"
         self.calls_count = 0
+        #: The attempts to increment this client's counter, and the highest sum that was acknowledged.
+        self.increments_count = self.highest_sum = 0
         self.errors: Counter[str] = Counter()
         #: The kinds of errors that have ended the watch.
         self.watch_errors: set[str] = set()

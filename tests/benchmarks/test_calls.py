@@ -91,6 +91,17 @@ class KeepsLeasedKeys(Store):
         pass
 
 
+class CountsTwice(Store):
+    total = 0
+
+    async def increment(self, key):
+        self.total += 2
+        return self.total
+
+    async def put_with_ttl(self, key):
+        return 0.0
+
+
 class SharesLocks(Store):
     async def lock(self, name):
         return Held(self.set(name, b"", None), self.close)
@@ -129,6 +140,8 @@ def test_a_correct_store_passes(call) -> None:
         (ReadsNothing, calls.lease, "before its time"),
         (EndsLeasesEarly, calls.lease, "before its time"),
         (KeepsLeasedKeys, calls.lease, "was revoked"),
+        (CountsTwice, calls.count, "wrong count"),
+        (CountsTwice, calls.expire, "has only 0.0 s"),
         (SharesLocks, calls.lock, "two holders"),
         (SharesLocks, calls.semaphore, "too many holders"),
         (SharesLocks, calls.once, "repeated job"),

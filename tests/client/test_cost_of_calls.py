@@ -95,6 +95,8 @@ ROWS = {
     "Client.put": Row(1, 1, lambda client: client.put("a", "1")),
     "Client.put with a ttl": Row(1, 1, lambda client: client.put("a", "1", ttl_seconds=60)),
     "Client.increment": Row(1, 1, lambda client: client.increment("a")),
+    "Client.increment with a ttl": Row(1, 1, lambda client: client.increment("a", ttl_seconds=60)),
+    "Client.ttl": Row(1, 0, lambda client: client.ttl("a")),
     "Client.delete": Row(1, 1, lambda client: client.delete("a")),
     "Client.delete_prefix": Row(1, 1, lambda client: client.delete_prefix("a")),
     "Client.delete_range": Row(1, 1, lambda client: client.delete_range("a", "b")),
@@ -139,7 +141,6 @@ ROWS = {
     "LeaderElection.leader": Row(1, 0, LeaderElection.leader, a_won_election),
     "LeaderElection.observe": Row(2, 0, observe, a_won_election),
 }
-KNOWN_FAULTS = {"Client.increment": "the client reads, compares and swaps in a loop"}
 
 
 class Node:
@@ -207,10 +208,7 @@ def cost(row, contenders_count):
     return max(node.requests.values()), ceil((node.entries_count - before) / contenders_count)
 
 
-@pytest.mark.parametrize(
-    "name",
-    [pytest.param(name, marks=pytest.mark.xfail(name in KNOWN_FAULTS, reason=KNOWN_FAULTS.get(name, ""))) for name in ROWS],
-)
+@pytest.mark.parametrize("name", ROWS)
 def test_the_cost_does_not_grow_with_the_contenders(name):
     """Waiting has a price, which is the same behind 19 other clients and behind 99."""
     row = ROWS[name]
