@@ -14,7 +14,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from hraft.errors import NotLeader, ProposalDropped, UpgradeNeeded
+from hraft.errors import BadCommand, NotLeader, ProposalDropped
 from hraft.kv.results import NotDone
 from hraft.node import Applied
 from hraft.raft.types import Entry, EntryKind
@@ -94,7 +94,7 @@ class AcknowledgedWrites:
 
     def failed(self, write: ClientWrite, error: BaseException | None) -> None:
         """Record the error of a write, and check that the write is not committed if the error says so."""
-        if not isinstance(error, NotLeader | ProposalDropped | UpgradeNeeded):
+        if not isinstance(error, NotLeader | ProposalDropped | BadCommand):
             write.outcome = Outcome.UNKNOWN
         elif write.attempts_count == 1:  # Otherwise an earlier attempt may have succeeded.
             write.outcome = Outcome.NOT_DONE

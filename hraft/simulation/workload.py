@@ -12,7 +12,7 @@ from random import Random
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from hraft.errors import NotLeader, OutcomeUnknown, ProposalDropped, ReadFailed, UpgradeNeeded, UserChanged, UserNotFound
+from hraft.errors import BadCommand, NotLeader, OutcomeUnknown, ProposalDropped, ReadFailed, UserChanged, UserNotFound
 from hraft.kv.commands import (
     Command,
     Compact,
@@ -279,7 +279,8 @@ class Client:
 
     def _write_failed(self, failure: Failure, attempt: int, write: ClientWrite) -> None:
         error = failure.value
-        if isinstance(error, UpgradeNeeded) and self._world.shape.release_level == 1:
+        # UpgradeNeeded, which a follower receives as its base class.
+        if isinstance(error, BadCommand) and self._world.shape.release_level == 1:
             if attempt == self._attempt:
                 self._finish()
             return
