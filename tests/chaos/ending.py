@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict
 from itertools import combinations
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from hraft.kv.store import KeyValueStore
 from hraft.raft.types import Entry, EntryKind
@@ -166,20 +166,42 @@ def write_history(epochs: Sequence[Epoch], path: Path) -> None:
 def unequal_disks(nodes: Sequence[Node]) -> list[str]:
     """Check the logs and states of stopped nodes on disk: equal entries at each index, and equal states."""
     entries_at: dict[int, tuple[str, Entry]] = {}
-    hashes: dict[str, str] = {}
+    logs = {node.name: _recovered(node) for node in nodes}
     wrong = []
     for node in nodes:
-        entries, hashes[node.name] = _recovered(node)
+        entries = logs[node.name].entries
         for entry in entries:
             other, known = entries_at.setdefault(entry.index, (node.name, entry))
             if known != entry:
                 wrong.append(f"{other} and {node.name} have different entries at {entry.index}: {known!r:.200} {entry!r:.200}")
+    # A request that a fault has delayed may arrive while the nodes stop, so their logs can have different lengths.
+    index = max(min(log.last_index for log in logs.values()), *(log.snapshot_index for log in logs.values()))
+    hashes = {name: log.hash_at(index) for name, log in logs.items() if log.last_index >= index}
     if len(set(hashes.values())) > 1:
         wrong.append(f"the states on disk differ: {hashes}")
     return wrong[:_SHOWN_COUNT]
 
 
-def _recovered(node: Node) -> tuple[tuple[Entry, ...], str]:
+class _Disk(NamedTuple):
+    """The newest snapshot of a node, and its log."""
+
+    store: KeyValueStore
+    snapshot_index: int
+    entries: tuple[Entry, ...]
+
+    @property
+    def last_index(self) -> int:
+        return max([self.snapshot_index, *(entry.index for entry in self.entries[-1:])])
+
+    def hash_at(self, index: int) -> str:
+        """Apply the log up to this entry. Can be called once."""
+        for entry in self.entries:
+            if self.snapshot_index < entry.index <= index and entry.kind is EntryKind.COMMAND:
+                self.store.apply(entry.index, entry.command)
+        return self.store.state_hash()
+
+
+def _recovered(node: Node) -> _Disk:
     directory = DataDirectory(str(node.directory))
     directory.open(node.name)
     identity = directory.identity
@@ -192,10 +214,7 @@ def _recovered(node: Node) -> tuple[tuple[Entry, ...], str]:
             with storage.read_snapshot(found.snapshot) as lines:
                 store = store.restored(lines)
             applied = found.snapshot.index
-        for entry in found.entries:
-            if entry.index > applied and entry.kind is EntryKind.COMMAND:
-                store.apply(entry.index, entry.command)
-        return tuple(found.entries), store.state_hash()
+        return _Disk(store, applied, tuple(found.entries))
     finally:
         storage.close()
         directory.close()
