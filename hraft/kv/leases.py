@@ -58,7 +58,7 @@ class Leases:
         self._counts: Counter[str] = Counter()
         self._ended: dict[int, Lease] = {}
         #: Leases that have lost their last key in the present command, which may still attach another one.
-        self._emptied: list[int] = []
+        self.emptied: list[int] = []
         #: The keys whose lease does not exist, with its id. Only earlier releases, and feature level 1, leave such keys.
         self.orphans: dict[bytes, int] = {}
         #: The last id if it is above the index of its entry, because an entry has created several leases; otherwise 0.
@@ -199,7 +199,7 @@ class Leases:
         if found is not None:
             found.keys.pop(key, None)
             if found.ends_without_keys and not found.keys:
-                self._emptied.append(lease)
+                self.emptied.append(lease)
                 if self.feature_level < 2:
                     self.end_emptied()
         elif lease in self._ended:
@@ -211,7 +211,7 @@ class Leases:
 
     def end_emptied(self) -> None:
         """End the leases that end without keys, and have none."""
-        while self._emptied:
-            lease = self._emptied.pop()
+        while self.emptied:
+            lease = self.emptied.pop()
             if lease in self._expiring and not self._expiring[lease].keys:
                 self.end(lease)
