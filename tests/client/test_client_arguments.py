@@ -147,7 +147,7 @@ def test_invalid_comparisons_and_operations_are_refused() -> None:
     cluster = FakeCluster()
     client = client_on(cluster)
     assert "Compare(key).version == 1" in str(error_of(lambda it, _: it.txn([Compare("a") == 1]), client, None))
-    assert "a Put, a Delete, a Get or a Txn" in str(error_of(lambda it, _: it.txn(then=[("a", "1")]), client, None))
+    assert "a Put, an Increment, a Delete, a Get or a Txn" in str(error_of(lambda it, _: it.txn(then=[("a", "1")]), client, None))
     with pytest.raises(TypeError):
         Compare("a").version == True  # noqa: B015, E712
 

@@ -243,7 +243,9 @@ class FailOverTests(ThreeNodes):
         """Nothing in the service draws lots or looks at a clock of its own."""
 
         def run(seed: int) -> list[object]:
-            cluster = Cluster(seed, Faults(loss_chance=0.05, duplicate_chance=0.1, delay_seconds=(0.001, 0.05))).bootstrap(3)
+            cluster = Cluster(seed).bootstrap(3)  # Without faults, which may depose a leader during a join.
+            cluster.network.faults = Faults(loss_chance=0.05, duplicate_chance=0.1, delay_seconds=(0.001, 0.05))
+            cluster.write_many(20)
             cluster.run(1.0)
             return [member.service.status() for member in cluster.members.values()]
 
