@@ -48,7 +48,9 @@ class OneConnection:
 
     async def run(self) -> None:
         """Raise Violation if an event, a lease or the connection is lost."""
-        stream = await self._driver.open_watches([rpc.WatchCreateRequest(key=_key(number)) for number in range(WATCHES_COUNT)])
+        filters = [rpc.WatchCreateRequest.NODELETE]
+        requests = [rpc.WatchCreateRequest(key=_key(number), filters=filters) for number in range(WATCHES_COUNT)]
+        stream = await self._driver.open_watches(requests)
         for _ in range(WATCHES_COUNT):
             if (await stream.read()).canceled:
                 raise Violation("a watch was refused")
@@ -77,6 +79,8 @@ class OneConnection:
 
     async def _write(self, number: int) -> None:
         self._written[number] = (await self._driver.client.put(_key(number), _value(number))).header.revision
+        # All values together would exceed the quota of nodes with 1 GiB of memory.
+        await self._driver.client.delete(_key(number))
 
     async def _follow(self, stream: Any) -> None:
         try:
