@@ -136,6 +136,31 @@ def test_age_ignores_a_commit_index_of_a_deposed_leader() -> None:
     assert staleness.age_seconds() == pytest.approx(0.01)
 
 
+def test_a_deposed_leader_does_not_extend_a_proof_of_age():
+    """Its last commit index is only applied in the next term, in which more may have been acknowledged before it arrived."""
+    clock = Clock()
+    members = Configuration(voters={name: f"{name}:1" for name in ("n1", "n2", "n3")})
+    log = (new_entry(1, 1, EntryKind.CONFIGURATION, configuration=members), new_entry(2, 2, EntryKind.NOOP))
+    node = RaftNode("n1", Settings(), lambda low, high: low, HardState(2), entries=log)
+    applier = SimpleNamespace(applied_id=EntryId(2, 2))
+    responses = iter((succeed(ReadIndex(2)), Deferred()))
+    staleness = Staleness(clock, node, Timing(), LeaderLease(clock, node, Timing()), applier, lambda: next(responses))
+
+    def hears(sender, message):
+        assert node.step(Envelope(sender, "n1", message)) is None
+        staleness.received(sender, message)
+
+    hears("n2", AppendEntries(2, 2, 2, (), 2))
+    assert 0 == staleness.age_seconds()
+    clock.advance(0.01)
+    hears("n2", AppendEntries(2, 2, 2, (new_entry(3, 2, EntryKind.COMMAND, b"{}"),), 3))
+    # After this pause, the message of the new leader does not count, so that of n2 remains the last one.
+    clock.advance(1.0)
+    hears("n3", AppendEntries(3, 3, 2, (new_entry(4, 3, EntryKind.NOOP),), 4))
+    applier.applied_id = EntryId(3, 4)
+    assert staleness.age_seconds() == pytest.approx(1.01)
+
+
 @pytest.mark.parametrize("delay_seconds", [0.0, 3.0])
 def test_age_does_not_trust_the_arrival_of_a_message(delay_seconds: float) -> None:
     """A link may deliver each heartbeat seconds late, and without a gap. With a quick link, the age stays that of a heartbeat."""

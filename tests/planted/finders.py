@@ -39,7 +39,12 @@ TESTS = {
         "web/test_dashboard.py",
     ),
     "http": ("web/test_guard.py", "web/test_guard_hosts.py", "http"),
-    "client": ("client/test_credentials.py", "cli/test_users.py"),
+    "client": (
+        "client/test_credentials.py",
+        "client/test_retry_unresponsive_nodes.py",
+        "client/test_locks_foreign_keys.py",
+        "cli/test_users.py",
+    ),
     "server": (
         "server/test_security.py",
         "simulation/test_lease_expiry.py",
@@ -113,7 +118,9 @@ def found_by_tests(folder: Path, area: str) -> str:
         status, output = run_planted(folder, [sys.executable, "-m", "pytest", *arguments, *names], TESTS_TIMEOUT_SECONDS)
         if status:
             failed = re.search(r"^(?:FAILED|ERROR|SUBFAILED).*?test_\w+\.py((?:::\w+)+)", output, re.MULTILINE)
-            return failed.group(1).removesuffix("::runTest").rpartition("::")[2] if failed else "pytest itself ends"
+            if not failed:  # Otherwise a pytest that cannot start would find every bug.
+                raise RuntimeError(f"pytest itself ends with status {status}: {output[-1000:]}")
+            return failed.group(1).removesuffix("::runTest").rpartition("::")[2]
     return ""
 
 
