@@ -28,12 +28,12 @@ from hraft.raft.types import Entry, EntryKind, Save
 from hraft.storage.directory import DataDirectory, Identity
 from hraft.storage.files import LocalFileSystem
 from hraft.storage.storage import Storage
-from tests.process.cluster import Cluster, Node, wait_until
+from tests.support.processes import Node, ProcessCluster, wait_until
 
 _WRITE = '{"key-1":"a value of thirty-two bytes, yes."}'
 
 
-def writes(cluster: Cluster, arguments: argparse.Namespace) -> None:
+def writes(cluster: ProcessCluster, arguments: argparse.Namespace) -> None:
     """Measure the latency of one client, and the throughput of many, with reads in parallel."""
     leader = cluster.start(arguments.nodes)[0]
     sequential_posts(leader, 300)
@@ -56,7 +56,7 @@ def writes(cluster: Cluster, arguments: argparse.Namespace) -> None:
         print(f"{node.name}: {resident_mib(node.process.pid):.0f} MiB resident")
 
 
-def failover(cluster: Cluster, arguments: argparse.Namespace) -> None:
+def failover(cluster: ProcessCluster, arguments: argparse.Namespace) -> None:
     """Kill the leader repeatedly, and continue to write to one of the other nodes, as a `curl` in a loop does.
 
     Print the time to the next acknowledged write and all errors, and check that no acknowledged write is lost.
@@ -89,7 +89,7 @@ def failover(cluster: Cluster, arguments: argparse.Namespace) -> None:
     print(f"{len(acknowledged)} acknowledged writes, all on all {len(cluster.nodes)} nodes")
 
 
-def watches(cluster: Cluster, arguments: argparse.Namespace) -> None:
+def watches(cluster: ProcessCluster, arguments: argparse.Namespace) -> None:
     """Measure how watches on one node slow down its writes. The kinds alternate, since other load changes all results."""
     leader = cluster.start(arguments.nodes)[0]
     assert leader.process is not None
@@ -104,7 +104,7 @@ def watches(cluster: Cluster, arguments: argparse.Namespace) -> None:
         print(f"{resident_mib(leader.process.pid):.0f} MiB resident", flush=True)
 
 
-def _cpu_seconds_of_all(cluster: Cluster) -> float:
+def _cpu_seconds_of_all(cluster: ProcessCluster) -> float:
     return sum(cpu_seconds(node.process.pid) for node in cluster.nodes if node.process is not None)
 
 
@@ -117,7 +117,7 @@ def _error_of(node: Node, key: str) -> str | None:
     return None if reply.status == 200 else reply.body.decode()
 
 
-def stability(cluster: Cluster, arguments: argparse.Namespace) -> None:
+def stability(cluster: ProcessCluster, arguments: argparse.Namespace) -> None:
     """Run at full load for a while, and count unnecessary elections."""
     leader = cluster.start(arguments.nodes)[0]
     before = leader.status()["term"]
@@ -127,7 +127,7 @@ def stability(cluster: Cluster, arguments: argparse.Namespace) -> None:
     print(f"term before {before}, after {after}: {after - before} spurious elections")
 
 
-def endurance(cluster: Cluster, arguments: argparse.Namespace) -> None:
+def endurance(cluster: ProcessCluster, arguments: argparse.Namespace) -> None:
     """Keep clients connected and busy while nodes fail, and check that nothing is lost, hangs or wears out."""
     # gRPC would log each start of a node as a fork, and each lost connection.
     os.environ.update(GRPC_ENABLE_FORK_SUPPORT="0", GRPC_VERBOSITY="NONE")
@@ -136,7 +136,7 @@ def endurance(cluster: Cluster, arguments: argparse.Namespace) -> None:
     rounds.endurance(cluster, arguments)
 
 
-def restart(cluster: Cluster, arguments: argparse.Namespace) -> None:
+def restart(cluster: ProcessCluster, arguments: argparse.Namespace) -> None:
     """Measure the startup time and memory of a node with many log entries and no snapshot."""
     node = cluster.node("--snapshot-entries", str(10 * arguments.entries))
     began = time.monotonic()
@@ -221,7 +221,7 @@ def main() -> None:
         compare(arguments)
         return
     with tempfile.TemporaryDirectory(dir=arguments.directory) as folder:
-        cluster = Cluster(Path(folder), arguments.reactor)
+        cluster = ProcessCluster(Path(folder), arguments.reactor)
         try:
             _COMMANDS[arguments.what](cluster, arguments)
         finally:

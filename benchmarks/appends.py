@@ -11,12 +11,12 @@ import time
 
 from benchmarks.load import wrk
 from benchmarks.processes import cpu_seconds, disk_mib, resident_mib
-from tests.process.cluster import Cluster
+from tests.support.processes import ProcessCluster
 
 _PART_SECONDS = 10.0
 
 
-def appends(cluster: Cluster, arguments: argparse.Namespace) -> None:
+def appends(cluster: ProcessCluster, arguments: argparse.Namespace) -> None:
     """Write this number of entries. Print the memory and disk usage of each node every ten seconds."""
     nodes = cluster.start(arguments.nodes)
     leader, began = nodes[0], time.monotonic()

@@ -13,7 +13,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.process.cluster import Node
+from tests.support.processes import Node
 
 _POST_SCRIPT = """
 local count = 0

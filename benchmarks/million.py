@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 from benchmarks.load import Figure, wrk
 from benchmarks.processes import cpu_seconds, disk_mib, resident_mib
-from tests.process.cluster import Cluster, Node, wait_until
+from tests.support.processes import Node, ProcessCluster, wait_until
 
 #: Time limit in seconds for one step on a slow machine.
 PATIENCE_SECONDS = 900.0
@@ -41,11 +41,11 @@ class Loaded(NamedTuple):
     slowest_probe_ms: float
 
 
-def million(cluster: Cluster, arguments: argparse.Namespace) -> None:
+def million(cluster: ProcessCluster, arguments: argparse.Namespace) -> None:
     """Run all steps in the order described above."""
     last_key, raw_mib = _key(arguments.keys - 1), arguments.keys * (len(_key(0)) + arguments.value_bytes) / 2**20
     nodes = cluster.start(arguments.nodes, *_FEW_SNAPSHOTS)
-    empty = Cluster(cluster.folder / "empty", arguments.reactor)
+    empty = ProcessCluster(cluster.folder / "empty", arguments.reactor)
     empty.folder.mkdir()
     try:
         empty.start(arguments.nodes, *_FEW_SNAPSHOTS)
@@ -91,7 +91,7 @@ def _key(number: int) -> str:
     return f"big-{number:09d}"
 
 
-def _fill(cluster: Cluster, leader: Node, keys_count: int, value_bytes: int) -> None:
+def _fill(cluster: ProcessCluster, leader: Node, keys_count: int, value_bytes: int) -> None:
     began = time.monotonic()
     for start in range(0, keys_count, 1000):
         # Not in key order, which would be the fastest case.
@@ -113,7 +113,7 @@ def _tell_memory(nodes: list[Node], raw_mib: float) -> None:
         print(f"{node.name}: {mib:.0f} MiB resident, {mib / raw_mib:.2f} times the raw data; {on_disk:.0f} MiB on disk")
 
 
-def _in_turn(what: str, cluster: Cluster, empty: Cluster, arguments: argparse.Namespace) -> None:
+def _in_turn(what: str, cluster: ProcessCluster, empty: ProcessCluster, arguments: argparse.Namespace) -> None:
     rounds = []
     for number in range(1, arguments.rounds + 1):
         full, other = (_load(each.leader(), arguments) for each in (cluster, empty))
@@ -143,7 +143,7 @@ def _restart(node: Node, last_key: str, raw_mib: float) -> None:
         print(f"restart {number}: {seconds:.1f} s, {used:.1f} s of CPU, {mib:.0f} MiB, {mib / raw_mib:.2f} times raw", flush=True)
 
 
-def _catch_up(cluster: Cluster, empty: Cluster, last_key: str, arguments: argparse.Namespace) -> None:
+def _catch_up(cluster: ProcessCluster, empty: ProcessCluster, last_key: str, arguments: argparse.Namespace) -> None:
     leader = cluster.leader()
     joiner = cluster.node(*_FEW_SNAPSHOTS, join=[leader])
     took: list[float] = []

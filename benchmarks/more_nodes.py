@@ -6,13 +6,13 @@ import argparse
 import statistics
 
 from benchmarks.load import wrk
-from tests.process.cluster import Cluster
+from tests.support.processes import ProcessCluster
 
 
-def more_nodes(cluster: Cluster, arguments: argparse.Namespace) -> None:
+def more_nodes(cluster: ProcessCluster, arguments: argparse.Namespace) -> None:
     """Write with 64 clients to the leader of each cluster. All nodes share the processors of this machine."""
     cluster.start(3)
-    five = Cluster(cluster.folder / "five", arguments.reactor)
+    five = ProcessCluster(cluster.folder / "five", arguments.reactor)
     five.folder.mkdir()
     ratios = []
     try:

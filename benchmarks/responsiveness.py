@@ -25,7 +25,7 @@ from threading import Event, Thread
 
 from benchmarks.measured_node import Turn, read_turns
 from benchmarks.small_writes import SmallWriter, SmallWrites
-from tests.process.cluster import PATIENCE_SECONDS, Cluster, Node, wait_until
+from tests.support.processes import PATIENCE_SECONDS, Node, ProcessCluster, wait_until
 
 _CLIENTS_COUNT = 64
 _LEASE_KEYS_COUNT = 20_000
@@ -41,7 +41,7 @@ _OPTIONS = ("--snapshot-entries", "20000")
 class Disturbance:
     """Something large that happens beside the small writes, and what its own requests were answered."""
 
-    cluster: Cluster
+    cluster: ProcessCluster
     leader: Node
     enough: Event = field(default_factory=Event)
     answers: Counter[str] = field(default_factory=Counter)
@@ -98,7 +98,7 @@ class Phase:
         )
 
 
-def responsiveness(cluster: Cluster, arguments: argparse.Namespace) -> None:
+def responsiveness(cluster: ProcessCluster, arguments: argparse.Namespace) -> None:
     """Run all phases, or those whose names contain `--phase`."""
     turns = cluster.folder / "turns"
     turns.mkdir()
@@ -122,7 +122,7 @@ def responsiveness(cluster: Cluster, arguments: argparse.Namespace) -> None:
 
 
 def _measure(
-    name: str, disturb: Callable[[Disturbance], None], cluster: Cluster, turns: Path, arguments: argparse.Namespace
+    name: str, disturb: Callable[[Disturbance], None], cluster: ProcessCluster, turns: Path, arguments: argparse.Namespace
 ) -> Phase:
     """Run one phase. It begins in a cluster that is at rest."""
     leader = cluster.leader()
@@ -147,7 +147,7 @@ def _measure(
     return Phase(name, writes, changes_count, longest_turns, dict(disturbance.answers))
 
 
-def _fill(cluster: Cluster, keys_count: int) -> None:
+def _fill(cluster: ProcessCluster, keys_count: int) -> None:
     """Write keys, and wait until the first snapshot of them is complete."""
     began, leader = time.monotonic(), cluster.leader()
     for start in range(0, keys_count, 100):
@@ -158,7 +158,7 @@ def _fill(cluster: Cluster, keys_count: int) -> None:
     wait_until(lambda: not _is_taking_snapshot(cluster), "no node takes a snapshot", 10 * PATIENCE_SECONDS)
 
 
-def _is_taking_snapshot(cluster: Cluster) -> bool:
+def _is_taking_snapshot(cluster: ProcessCluster) -> bool:
     return any(any(node.directory.glob("snapshots/*ing")) for node in cluster.nodes)
 
 

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.processes import cpu_seconds, resident_mib
-from tests.chaos.ports import free_ports
+from tests.support.ports import free_ports
 
 #: Time for a busy machine to start three nodes.
 START_SECONDS = 60.0

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from hraft.server.process import allow_files
-from tests.process.cluster import Node
+from tests.support.processes import Node
 
 
 @contextmanager

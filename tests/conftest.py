@@ -21,25 +21,13 @@ settings.register_profile("same", derandomize=True, deadline=None, database=None
 settings.register_profile("explore", deadline=None, suppress_health_check=SUPPRESSED)
 settings.load_profile("same")
 
-#: pytest finds this plugin by itself where hraft is installed, but not in a checkout.
-pytest_plugins = ["hraft.testing"]
-
 ROOT = Path(__file__).resolve().parent.parent
-# For `tests.chaos` and `tests.fuzz`. At the end of the path, so that the tests import the installed hraft, not the checkout.
+# For `from tests.support import ...`. At the end of the path, so that the tests import the installed hraft, not the checkout.
 sys.path.append(str(ROOT))
-# For the helpers beside the tests. Tests of modules with the same name in two packages have the same name, too, so pytest imports
-# them by their paths.
-sys.path += sorted({str(one.parent) for one in (ROOT / "tests").rglob("*.py") if not (one.parent / "__init__.py").exists()})
-#: Suites that start processes, break disks, plant bugs, simulate many worlds, build packages or use random input.
-SLOW_SUITES = tuple(
-    ROOT / "tests" / name
-    for name in (
-        *("faults", "planted", "process", "simulation", "raft/test_worlds.py"),
-        *("test_fuzz_targets.py", "test_packaging.py", "web/test_openapi.py"),
-    )
-)
-#: The tutorial of the README and upgrades, with real processes, are important enough for every run.
-ALWAYS = tuple(ROOT / "tests" / "process" / name for name in ("test_process_walk.py", "test_process_releases.py"))
+
+#: pytest finds the first plugin by itself where hraft is installed, but not in a checkout.
+pytest_plugins = ["hraft.testing", "tests.support.cluster_fixture", "tests.support.requirements"]
+
 SCENARIO_ROW = re.compile(r"^\| ([ELDRMTSCNOX]\d+) \|", re.MULTILINE)
 
 
@@ -50,23 +38,6 @@ _clean_failure = Failure.cleanFailure
 def pytest_configure() -> None:
     """Release the tracebacks of failures, which pytest-twisted keeps: some tests look for connections that stay in memory."""
     Failure.cleanFailure = _clean_failure  # type: ignore[method-assign]
-
-
-def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add `--slow`. pytest-twisted adds `--reactor`, which also selects the reactor of the nodes in the process tests."""
-    parser.addoption("--slow", action="store_true", help="run the slow suites instead of the fast tests")
-
-
-def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Collect either the fast tests or, with `--slow`, the others. A file or folder that is named is always collected."""
-    if collection_path.is_dir():
-        return None
-    named = [(config.invocation_params.dir / argument.partition("::")[0]).resolve() for argument in config.args]
-    suites = [suite for suite in SLOW_SUITES if suite in (collection_path, *collection_path.parents)]
-    if any(path == collection_path or path in collection_path.parents for path in named if path not in (ROOT, ROOT / "tests")):
-        return None
-    is_slow = bool(suites) and collection_path not in ALWAYS
-    return None if is_slow == config.getoption("--slow") else True
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

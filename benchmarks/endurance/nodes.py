@@ -17,7 +17,7 @@ from benchmarks.endurance.checks import Violation
 from benchmarks.endurance.driver import Failed, Record
 from benchmarks.endurance.http_driver import record_of
 from benchmarks.endurance.usage import Usage, usage_of
-from tests.process.cluster import PATIENCE_SECONDS, Cluster, Node, wait_until
+from tests.support.processes import PATIENCE_SECONDS, Node, ProcessCluster, wait_until
 
 OUTAGE_SECONDS = 10.0
 #: Many snapshots, and few elections without a reason on a busy machine.
@@ -27,7 +27,7 @@ _OPTIONS = ("--snapshot-entries", "4000", "--election-timeout", "1000")
 class Nodes:
     """The cluster. The `survivor` is never killed, because a restart would hide what wears out in a process."""
 
-    def __init__(self, cluster: Cluster, memory_mib: int | None, checkout: Path | None) -> None:
+    def __init__(self, cluster: ProcessCluster, memory_mib: int | None, checkout: Path | None) -> None:
         self._cluster = cluster
         cluster.release = checkout
         if memory_mib is not None:

@@ -28,7 +28,7 @@ from benchmarks.endurance.usage import Traffic, Usage, busiest_since, traffic, u
 from benchmarks.endurance.workload import Workload, together
 from benchmarks.systems import checkout_of
 from hraft.http import http2
-from tests.process.cluster import Cluster
+from tests.support.processes import ProcessCluster
 
 T = TypeVar("T")
 
@@ -228,7 +228,7 @@ async def _while(main: Awaitable[None], background: Iterable[Awaitable[None]]) -
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-def endurance(cluster: Cluster, arguments: argparse.Namespace) -> None:
+def endurance(cluster: ProcessCluster, arguments: argparse.Namespace) -> None:
     """Run, and exit with status 1 if hraft has broken a promise."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # The nodes must be stopped.
     logging.getLogger("hraft").setLevel(logging.ERROR)  # Warnings about failed nodes are expected.
@@ -244,7 +244,7 @@ def endurance(cluster: Cluster, arguments: argparse.Namespace) -> None:
 
     try:
         asyncio.run(run(Nodes(cluster, arguments.memory_mib, checkout)))
-    except (Violation, AssertionError) as error:  # `Cluster` raises the latter for a node that does not start.
+    except (Violation, AssertionError) as error:  # `ProcessCluster` raises the latter for a node that does not start.
         for node in cluster.nodes:
             print(f"\n--- the end of the log of {node.name}\n{node.log()[-1500:]}", file=sys.stderr)
         raise SystemExit(f"FAILED: {error}") from error

@@ -305,6 +305,6 @@ class Marks(Observer):
 
 
 #: Random worlds hardly ever meet this: it takes a lost answer to a probe with uncommitted entries, a snapshot among those
-#: entries, and lost heartbeats during its transfer. tests/simulation/test_scenarios_snapshots.py arranges it.
+#: entries, and lost heartbeats during its transfer. tests/slow/simulation/test_scenarios_snapshots.py arranges it.
 _ARRANGED = ("an installed snapshot kept the rest of the log",)
 _KNOWN = frozenset((*NAMES, *_ARRANGED))

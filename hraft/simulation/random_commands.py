@@ -1,7 +1,7 @@
 """Random commands for the key-value store: every command, operation and field, mixed in every way.
 
-The simulator and the tests of the store all draw from here. `tests/simulation/test_random_commands.py` fails for anything that
-`hraft.kv.commands` declares and that is never drawn.
+The simulator and the tests of the store all draw from here. `tests/slow/simulation/test_random_commands.py` fails for anything
+that `hraft.kv.commands` declares and that is never drawn.
 """
 
 from __future__ import annotations

@@ -6,7 +6,6 @@ from base64 import b64encode
 from typing import Any
 
 import pytest
-from held_thread import HeldThread
 from twisted.internet.defer import maybeDeferred
 from twisted.internet.task import Clock
 from twisted.logger import LogEvent, globalLogPublisher
@@ -25,6 +24,7 @@ from hraft.auth.logins import (
 from hraft.auth.users import hash_password, hash_token
 from hraft.errors import LoginNeeded, LoginsBusy, TooManyLogins
 from hraft.kv.users import User
+from tests.support.held_thread import HeldThread
 
 ADA = User("ada", "admin", hash_password(b"sesame:x", log_n=10), (hash_token("token-1"), hash_token("token-2")))
 BOB = User("bob", "read", tokens=(hash_token("token-3"),))

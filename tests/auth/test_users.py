@@ -10,6 +10,7 @@ import pytest
 from hraft.auth.users import edit_users, hash_password, hash_token, is_password, line_of, new_token, parse_users, read_users
 from hraft.errors import BadUserFile
 from hraft.kv.users import Rule, User, password_parts
+from tests.support.requirements import needs
 
 TOKEN = hash_token("t")
 PASSWORD = hash_password(b"secret", log_n=10)
@@ -137,7 +138,7 @@ def test_a_link_stays_one(tmp_path: Path) -> None:
     assert (True, ["ada"]) == (link.is_symlink(), list(read_users(str(path))))
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can make files of other users")
+@needs("root", os.geteuid() == 0, "only root can make files of other users")
 def test_planted_files_are_not_reused(tmp_path: Path) -> None:
     """Where all users can write, another user may have put an admin of theirs into the file, or a link under its name."""
     tmp_path.chmod(0o1777)

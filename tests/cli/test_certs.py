@@ -6,9 +6,7 @@ import json
 from pathlib import Path
 from unittest import TestCase
 
-import certificates
 import pytest
-from cli_doubles import run
 from click.testing import CliRunner
 from twisted.internet.testing import MemoryReactorClock
 
@@ -16,6 +14,8 @@ from hraft.cli import main
 from hraft.client.twisted_client import TwistedClient
 from hraft.errors import CertificateUnusable
 from hraft.net.certificates import CertificateFiles, load, objection_to_host
+from tests.cli.cli_doubles import run
+from tests.support import certificates
 
 
 class CertsTests(TestCase):

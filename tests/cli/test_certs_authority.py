@@ -6,13 +6,13 @@ import os
 from pathlib import Path
 from unittest import TestCase
 
-import certificates
 import pytest
 from cryptography import x509
 
 from hraft.cli.certs import make_authority, sign_client, sign_node
 from hraft.errors import CertificateUnusable
 from hraft.net.certificates import CLIENT, SERVER
+from tests.support import certificates
 
 
 class AuthorityTests(TestCase):

@@ -9,10 +9,10 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from cli_doubles import DoubleClient, run
 
 from hraft.cli.change_command import ChangeCommand
 from hraft.client.results import Change, Event, KeyValue
+from tests.cli.cli_doubles import DoubleClient, run
 
 #: Appends a line to a file with what it finds in the environment, and on stdin.
 TELL = """

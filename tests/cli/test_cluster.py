@@ -8,7 +8,6 @@ from unittest import TestCase
 from unittest.mock import patch
 
 import click
-from cli_doubles import DoubleClient, run
 
 from hraft.cli.bench import bench, requests
 from hraft.client.credentials import Credentials
@@ -19,6 +18,7 @@ from hraft.client.errors import (
 )
 from hraft.client.results import ClusterView, Member
 from hraft.limits import DELETE_KEYS_COUNT
+from tests.cli.cli_doubles import DoubleClient, run
 
 OWN = ClusterView("c", 4, "n0", (Member("n0", "a:1", "a:2", True, True, 9, 0, 0.0),))
 

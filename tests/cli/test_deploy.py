@@ -7,10 +7,10 @@ import sysconfig
 from pathlib import Path
 
 import pytest
-from cli_doubles import run
 
 import hraft.cli.deploy
 from hraft.cli.kubernetes import MANIFEST, RESTORE_MANIFEST
+from tests.cli.cli_doubles import run
 
 
 def deploy(*words: str, code: int = 0) -> str:

@@ -5,58 +5,21 @@ from __future__ import annotations
 import dataclasses
 import json
 import os
-from email.utils import formatdate
 from pathlib import Path
 from typing import Any, cast
 from unittest import TestCase
 
 import pytest
-from cli_doubles import DoubleCaller, run
-from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from hraft.cli.doctor import Finding, Level, Look, findings_of_cluster, findings_of_directory, findings_of_machines, look_at_all
-from hraft.client.errors import Unavailable
-from hraft.client.results import ClusterView, Member
-from hraft.client.retry import Response
+from hraft.client.results import ClusterView
 from hraft.client.twisted_client import TwistedClient
 from hraft.storage.directory import DataDirectory, Identity
+from tests.cli.cli_doubles import run
+from tests.support.doctor_doubles import METRICS, NAMES, Nodes, member, status, view
 
-NAMES = ("n1", "n2", "n3")
 NOW = 1_800_000_000.0
-METRICS = {
-    "hraft_disk_free_bytes": 50e9,
-    "hraft_disk_reserve_bytes": 64e6,
-    "process_max_fds": 65536.0,
-    "process_open_fds": 90.0,
-    'hraft_certificate_expires_timestamp_seconds{use="HTTPS"}': 9e9,
-}
-
-
-def member(name: str, **changes: Any) -> Member:
-    number = name[1:]
-    made = Member(name, f"10.0.0.{number}:12000", f"10.0.0.{number}:11000", True, name == "n1", 9, 0, 0.02)
-    return replace(made, **changes)
-
-
-def status(name: str, **changes: Any) -> dict[str, Any]:
-    told = {
-        "me": {"id": name, "address": "x:1"},
-        "leader": {"id": "n1", "address": "y:1"},
-        "role": "leader" if name == "n1" else "follower",
-        "term": 4,
-        "cluster_id": "c1",
-        "commit_index": 9,
-        "applied_index": 9,
-        "age_ms": 12,
-        "version": "1.0",
-        "alarms": [],
-    }
-    return {**told, **changes}
-
-
-def view(*members: Member) -> ClusterView:
-    return ClusterView("c1", 4, "n1", members or tuple(map(member, NAMES)))
 
 
 def look(name: str, seen: ClusterView | None = None, **changes: Any) -> Look:
@@ -311,30 +274,6 @@ def test_no_directory(tmp_path: Path) -> None:
     """Without a traceback."""
     path = str(tmp_path / "none")
     assert [(Level.PROBLEM, "directory", path)] == bad(findings_of_directory(path, lambda: 0.0))
-
-
-class Nodes:
-    """A client of nodes that are well, but for those that are `gone`; remembers whom it asked."""
-
-    def __init__(self, *gone: str) -> None:
-        self.gone = gone
-        self._caller = DoubleCaller()
-        self.asked: list[str] = []
-
-    async def status(self, endpoint: str) -> dict[str, Any]:
-        self.asked.append(endpoint)
-        name = {"http://a:1": "n1"}.get(endpoint, f"n{endpoint.split('.')[-1][0]}")
-        if name in self.gone or endpoint == "http://b:2":
-            raise Unavailable(f"{endpoint} does not answer")
-        return status(name)
-
-    async def cluster(self, endpoint: str) -> ClusterView:
-        return view(*(member(name, last_contact_seconds=60.0 if name in self.gone else 0.02) for name in NAMES))
-
-    async def ask(self, method: str, path: str, *, endpoint: str) -> Response:
-        lines = [f"{name} {value}" for name, value in METRICS.items()]
-        text = "\n".join(["# HELP x", 'hraft_disk_free_bytes{x="1"} 0', *lines, ""])
-        return Response(endpoint, 200, {"date": formatdate(usegmt=True)}, text.encode())
 
 
 class CommandTests(TestCase):

@@ -7,8 +7,6 @@ from base64 import b64decode, b64encode
 from types import SimpleNamespace
 
 import pytest
-from cli_doubles import run
-from users_doubles import GuardedSite
 
 from hraft import limits
 from hraft.cli.etcd_source import driver_for, url_of
@@ -18,6 +16,8 @@ from hraft.client.errors import Unavailable
 from hraft.client.retry import Response
 from hraft.errors import BadAddress
 from hraft.kv.commands import Delete, GrantLease, Set, SetMany, encode_command
+from tests.cli.cli_doubles import run
+from tests.support.users_doubles import GuardedSite
 
 
 class FakeEtcd:

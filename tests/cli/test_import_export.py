@@ -8,8 +8,6 @@ import sys
 from io import StringIO
 
 import pytest
-from cli_doubles import Terminal, run
-from users_doubles import EVERYBODY, GuardedSite
 
 from hraft.cli.printing import Printing
 from hraft.cli.progress import progress
@@ -17,6 +15,8 @@ from hraft.cli.session import Session
 from hraft.client.client import KeyCalls
 from hraft.client.errors import Compacted, OutcomeUnknown, Refused, Unavailable
 from hraft.client.retry import Response
+from tests.cli.cli_doubles import Terminal, run
+from tests.support.users_doubles import EVERYBODY, GuardedSite
 
 
 class Node(KeyCalls):

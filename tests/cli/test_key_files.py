@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 
 from hraft.cli.key_files.formats import file_of, read_keys
 from tests.releases import FOLDER
+from tests.support.requirements import require
 
 
 def read(data, name, kind=None, warnings=None):
@@ -141,8 +142,7 @@ def test_exports_of_consul_and_etcd() -> None:
 
 def sourced(shell, path, names):
     """Return the variables that a shell gets from a file."""
-    if shutil.which(shell) is None:
-        pytest.skip(f"{shell} is not installed")
+    require(shell, shutil.which(shell), f"on Debian: apt-get install {shell}")
     script = f'. ./{path.name}; printf "%s\\0" ' + " ".join(f'"${name}"' for name in names)
     done = subprocess.run([shell, "-ec", script], cwd=path.parent, env={"PATH": os.environ["PATH"]}, capture_output=True)
     assert (0, b"", [path]) == (done.returncode, done.stderr, list(path.parent.iterdir()))

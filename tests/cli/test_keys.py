@@ -7,10 +7,9 @@ import json
 from contextlib import redirect_stderr
 from unittest import TestCase
 
-from cli_doubles import BINARY, PAIR, DoubleClient, run
-
 from hraft.cli.keys import read_input
 from hraft.client.results import Change, DeleteResult, Event, PutResult
+from tests.cli.cli_doubles import BINARY, PAIR, DoubleClient, run
 
 
 class TerminalInput(io.BytesIO):

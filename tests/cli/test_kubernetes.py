@@ -1,4 +1,4 @@
-"""`hraft deploy kubernetes` prints a manifest in which the options stay text. tests/process runs it."""
+"""`hraft deploy kubernetes` prints a manifest in which the options stay text. tests/slow/process runs it."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ import json
 
 import pytest
 import yaml
-from cli_doubles import run
 
 from hraft.server.memory_limit import MemoryShares
+from tests.cli.cli_doubles import run
 
 MIB = 1024 * 1024
 

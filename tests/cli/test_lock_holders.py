@@ -7,11 +7,11 @@ from types import SimpleNamespace
 from typing import Any
 
 import msgspec
-from cli_doubles import run
 
 from hraft.client.errors import Refused
 from hraft.client.transactions import Delete, Fence
 from hraft.lock_keys import LockHolder
+from tests.cli.cli_doubles import run
 
 ADA = LockHolder("web1", "ada", "backup.sh", 4711, 0.0, "")
 HELD = "ada on web1: backup.sh (process 4711)"

@@ -9,10 +9,10 @@ from types import SimpleNamespace
 from typing import Any, NoReturn
 
 import pytest
-from cli_doubles import run
 
 from hraft.cli import locks, processes
 from hraft.client.transactions import Fence
+from tests.cli.cli_doubles import run
 
 
 class HeldLock:

@@ -7,9 +7,9 @@ import os
 from pathlib import Path
 
 import pytest
-from offline_samples import Made, entry, run, store_of
 
 from hraft.storage.directory import DataDirectory
+from tests.cli.offline_samples import Made, entry, run, store_of
 
 
 @pytest.fixture

@@ -12,12 +12,12 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from cli_doubles import run
 
 from hraft.client.errors import Unavailable
 from hraft.kv.store import KeyValueStore
 from hraft.raft.types import Configuration, Snapshot
 from hraft.storage.snapshots import encode
+from tests.cli.cli_doubles import run
 
 SNAPSHOT = Snapshot(17, 4, Configuration(voters={"n1": "h:1"}))
 WHOLE = b"".join(encode(SNAPSHOT, "c1", KeyValueStore().snapshot()))

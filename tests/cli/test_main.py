@@ -15,13 +15,13 @@ from typing import Any
 from unittest import TestCase
 from unittest.mock import patch
 
-from cli_doubles import PAIR, DoubleClient, DoubleSession, run
 from click.testing import CliRunner
 
 from hraft import __version__
 from hraft.cli import main
 from hraft.cli.printing import Printing
 from hraft.client.results import DeleteResult, PutResult
+from tests.cli.cli_doubles import PAIR, DoubleClient, DoubleSession, run
 
 #: Ctrl-C while the command is being imported: at the first import of what it is made of.
 INTERRUPTED = """

@@ -13,9 +13,8 @@ ROOT = Path(__file__).resolve().parent.parent.parent
 #: A command that needs no cluster, with a line of output.
 PRINTS = """
 import sys
-sys.path[:0] = ["tests/cli", "tests"]
-from cli_doubles import PAIR, DoubleClient
-from cli_doubles import DoubleSession
+from tests.cli.cli_doubles import PAIR, DoubleClient
+from tests.cli.cli_doubles import DoubleSession
 from hraft.cli import main
 from hraft.cli.main import _open_closed_streams
 from hraft.cli.printing import Printing

@@ -1,13 +1,13 @@
-"""The periods and arguments of `hraft once`. tests/process/test_process_once.py runs commands."""
+"""The periods and arguments of `hraft once`. tests/slow/process/test_process_once.py runs commands."""
 
 from __future__ import annotations
 
 from datetime import datetime, timezone
 
 import pytest
-from cli_doubles import run
 
 from hraft.cli.once import present_period
+from tests.cli.cli_doubles import run
 
 
 @pytest.mark.parametrize(

@@ -7,9 +7,9 @@ import json
 from unittest import TestCase
 
 import pytest
-from cli_doubles import DoubleClient, Terminal, run
 
 from hraft.cli.printing import Printing, field, shortened, shown
+from tests.cli.cli_doubles import DoubleClient, Terminal, run
 
 
 class TextTests(TestCase):

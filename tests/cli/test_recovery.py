@@ -9,7 +9,6 @@ from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace
-from offline_samples import IDENTITY, MEMBERS, Made, entry, run, store_of
 
 from hraft.cli import recovery
 from hraft.cli.data_directory import State, read_contents, state_at
@@ -24,6 +23,7 @@ from hraft.storage.directory import DataDirectory
 from hraft.storage.files import LocalFileSystem
 from hraft.storage.snapshots import encode
 from hraft.storage.storage import Storage
+from tests.cli.offline_samples import IDENTITY, MEMBERS, Made, entry, run, store_of
 
 GAP = NEW_CLUSTER_GAP_COUNT
 

@@ -6,8 +6,6 @@ import json
 from types import SimpleNamespace
 from unittest import TestCase
 
-from cli_doubles import DoubleClient, run
-
 from hraft.client.errors import (
     BadResponse,
     Compacted,
@@ -20,6 +18,7 @@ from hraft.client.errors import (
     OutcomeUnknown,
     Unavailable,
 )
+from tests.cli.cli_doubles import DoubleClient, run
 
 
 class ExitCodeTests(TestCase):

@@ -6,9 +6,8 @@ import json
 from types import SimpleNamespace
 from typing import Any
 
-from cli_doubles import DoubleCaller, run
-
 from hraft.client.errors import Unavailable
+from tests.cli.cli_doubles import DoubleCaller, run
 
 
 def use(name: str, count: int, total_ms: float, longest_ms: float) -> dict[str, Any]:

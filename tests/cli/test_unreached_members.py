@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 
 import pytest
-from cli_doubles import DoubleCaller, run
-from test_doctor import NAMES, Nodes, member, status, view
 
 from hraft.client.errors import Unavailable
+from tests.cli.cli_doubles import DoubleCaller, run
+from tests.support.doctor_doubles import NAMES, Nodes, member, status, view
 
 
 def full_status(name, **changes):

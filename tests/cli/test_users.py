@@ -9,9 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cli_doubles import run as ask
 from click.testing import CliRunner
-from users_doubles import EVERYBODY, SharedUsers, basic
 
 from hraft.auth.users import hash_token, is_password, new_token, read_users
 from hraft.cli import main
@@ -22,6 +20,8 @@ from hraft.client.errors import LoginNeeded
 from hraft.client.retry import Request, Response
 from hraft.errors import BadUserFile
 from hraft.kv.users import Rule, User
+from tests.cli.cli_doubles import run as ask
+from tests.support.users_doubles import EVERYBODY, SharedUsers, basic
 
 
 def run(*words: str, stdin: str = "", code: int = 0) -> str:

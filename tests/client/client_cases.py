@@ -6,13 +6,13 @@ from collections.abc import Coroutine
 from random import Random
 from typing import Any, TypeVar
 
-from fake_cluster import FakeCluster, RequestBody
 from treq.client import HTTPClient
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraft.client.client import Client
 from hraft.client.twisted_client import TwistedDriver
+from tests.support.fake_cluster import FakeCluster, RequestBody
 
 T = TypeVar("T")
 

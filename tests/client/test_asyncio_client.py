@@ -38,37 +38,38 @@ def test_a_write_that_waits_for_dns_was_not_sent(monkeypatch):
         run(write())
 
 
-@pytest.mark.skipif(sys.version_info < (3, 11), reason="asyncio has no timeout")
-@pytest.mark.parametrize("is_cancelled_again", [False, True])
-def test_a_cancelled_task_can_wait_before_a_retry(is_cancelled_again, monkeypatch):
-    """So it releases its lock, also with the timeout of Python 3.11.2. A second cancellation still ends it."""
+if sys.version_info >= (3, 11):  # Python 3.10 has no asyncio.timeout to correct.
 
-    class OldTimeout:
-        def __init__(self, seconds):
-            self.task = asyncio.current_task()
+    @pytest.mark.parametrize("is_cancelled_again", [False, True])
+    def test_a_cancelled_task_can_wait_before_a_retry(is_cancelled_again, monkeypatch):
+        """So it releases its lock, also with the timeout of Python 3.11.2. A second cancellation still ends it."""
 
-        async def __aenter__(self):
-            if is_cancelled_again:
+        class OldTimeout:
+            def __init__(self, seconds):
+                self.task = asyncio.current_task()
+
+            async def __aenter__(self):
+                if is_cancelled_again:
+                    self.task.cancel()
                 self.task.cancel()
-            self.task.cancel()
 
-        async def __aexit__(self, *_):
-            if self.task.uncancel() == 0:
-                raise TimeoutError
+            async def __aexit__(self, *_):
+                if self.task.uncancel() == 0:
+                    raise TimeoutError
 
-    async def release():
-        asyncio.current_task().cancel()
-        with pytest.raises(asyncio.CancelledError):
-            await asyncio.Event().wait()
-        try:
-            await asyncio_client._Latch().wait(0)
-        except asyncio.CancelledError:
-            return True
-        return False
+        async def release():
+            asyncio.current_task().cancel()
+            with pytest.raises(asyncio.CancelledError):
+                await asyncio.Event().wait()
+            try:
+                await asyncio_client._Latch().wait(0)
+            except asyncio.CancelledError:
+                return True
+            return False
 
-    monkeypatch.setattr(asyncio, "timeout", OldTimeout)
-    monkeypatch.setattr(asyncio_client, "timeout", asyncio_client._corrected_timeout)
-    assert is_cancelled_again == run(release())
+        monkeypatch.setattr(asyncio, "timeout", OldTimeout)
+        monkeypatch.setattr(asyncio_client, "timeout", asyncio_client._corrected_timeout)
+        assert is_cancelled_again == run(release())
 
 
 def test_responses_are_read_into_small_buffers():

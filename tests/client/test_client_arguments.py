@@ -7,13 +7,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from client_cases import client_on
-from fake_cluster import FakeCluster
 from twisted.internet.defer import Deferred
 
 from hraft.client.credentials import Credentials
 from hraft.client.transactions import Compare, Comparison, Delete, Get, Put
 from hraft.client.twisted_client import TwistedClient
+from tests.client.client_cases import client_on
+from tests.support.fake_cluster import FakeCluster
 
 #: Values that `bytes()`, `str()` or a truth test would accept as a key or a value.
 NOT_BYTES: tuple[Any, ...] = (8080, 0, 1.5, True, False, [104, 105], (1,), {"a": 1}, Path("a"), object())

@@ -6,11 +6,10 @@ import re
 from pathlib import Path
 from typing import Any
 
-from client_cases import ClientTestCase
-
 import hraft
 from hraft.client.client import Client
 from hraft.kv.commands import Set
+from tests.client.client_cases import ClientTestCase
 
 PAGE = Path(__file__).resolve().parent.parent.parent / "docs" / "client.md"
 EXAMPLES = re.findall(r"```python\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from client_cases import ClientTestCase
-from fake_cluster import Pausable, ReceivedRequest, Response
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.error import ConnectionLost
 from twisted.python.failure import Failure
@@ -14,6 +12,8 @@ from twisted.web.client import ResponseDone
 from hraft import limits
 from hraft.client.errors import Refused, Unavailable
 from hraft.client.watch import CLIENT_WATCH_SILENCE_SECONDS
+from tests.client.client_cases import ClientTestCase
+from tests.support.fake_cluster import Pausable, ReceivedRequest, Response
 
 
 class SlowResponse(Response):

@@ -12,7 +12,6 @@ from random import Random
 from typing import Any, NamedTuple
 
 import pytest
-from fake_cluster import RequestBody
 from treq.client import HTTPClient
 from treq.testing import RequestTraversalAgent
 from twisted.internet.defer import Deferred
@@ -22,7 +21,8 @@ from twisted.web.resource import Resource
 from hraft import LeaderElection, Lease, Lock, Mirror, Put
 from hraft.client.client import Client
 from hraft.client.twisted_client import TwistedDriver
-from tests.web.web_doubles import URL, Served
+from tests.support.fake_cluster import RequestBody
+from tests.support.web_doubles import URL, Served
 
 #: The leader writes these by itself.
 NOT_COUNTED = (b'{"op":"time"', b'{"op":"lease_expire"')

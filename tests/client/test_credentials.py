@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 from click.testing import CliRunner
-from client_cases import ClientTestCase, client_on
 
 from hraft.cli.main import main
 from hraft.client.credentials import Credentials
 from hraft.client.errors import Forbidden, LoginNeeded, Unavailable
+from tests.client.client_cases import ClientTestCase, client_on
 
 TOKEN = Credentials.of_token("token-1")
 

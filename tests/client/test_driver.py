@@ -37,7 +37,8 @@ from hraft.client.blocking_driver import run
 from hraft.client.client import Client
 from hraft.client.errors import Closed
 from hraft.testing import NodeProcess
-from tests.chaos.ports import free_ports
+from tests.support.ports import free_ports
+from tests.support.requirements import needs
 
 Scenario: TypeAlias = Callable[[Client], Coroutine[Any, Any, None]]
 
@@ -495,7 +496,7 @@ def test_other_processes_do_not_need_the_secrets_in_the_environment(monkeypatch:
         assert caller.credentials == Credentials.of_token("tulip-99")
 
 
-@pytest.mark.skipif(not hasattr(time, "CLOCK_BOOTTIME"), reason="this system has no such clock")
+@needs("linux", hasattr(time, "CLOCK_BOOTTIME"), "only Linux has CLOCK_BOOTTIME")
 def test_leases_expire_while_the_machine_is_suspended(monkeypatch: pytest.MonkeyPatch) -> None:
     """The clock of a lease must include the time of a suspension. time.monotonic does not."""
     suspended_seconds = 1e6

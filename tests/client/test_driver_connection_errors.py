@@ -15,7 +15,6 @@ from pathlib import Path
 from textwrap import indent
 from typing import Any
 
-import certificates
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
@@ -31,6 +30,7 @@ from hraft.client.client import Client
 from hraft.client.driver import NoResponse, NotSent, ResponseLost
 from hraft.client.tls import TlsFiles
 from hraft.errors import CertificateUnusable
+from tests.support import certificates
 
 Server = Callable[[socket.socket], object]
 

@@ -5,9 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
-from client_cases import ClientTestCase
-
 from hraft.kv.commands import RevokeLease
+from tests.client.client_cases import ClientTestCase
 
 
 class EventLogTests(ClientTestCase):

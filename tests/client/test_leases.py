@@ -5,11 +5,11 @@ from __future__ import annotations
 import gc
 from typing import Any
 
-from client_cases import ClientTestCase
 from twisted.internet.defer import Deferred
 
 from hraft.client.errors import LeaseLost, LeaseNotFound, Unavailable
 from hraft.kv.commands import RevokeLease
+from tests.client.client_cases import ClientTestCase
 
 
 class LeaseTests(ClientTestCase):

@@ -5,12 +5,12 @@ from __future__ import annotations
 import json
 from random import Random
 
-from client_cases import ClientTestCase
-from fake_cluster import Stream
 from twisted.internet.defer import Deferred
 
 from hraft.client.errors import LockLost, LockTimeout, Refused
 from hraft.kv.commands import DeleteRange, GrantLease, Put, RevokeLease, Transaction
+from tests.client.client_cases import ClientTestCase
+from tests.support.fake_cluster import Stream
 
 
 class QueueTestCase(ClientTestCase):

@@ -9,8 +9,6 @@ from random import Random
 from typing import Any
 from unittest import mock
 
-from client_cases import ClientTestCase
-from fake_cluster import FakeCluster
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
@@ -21,6 +19,8 @@ from hraft.client.transactions import Compare, Fence, Get, Put
 from hraft.client.twisted_client import TwistedClient
 from hraft.kv.commands import RevokeLease, Set
 from hraft.limits import StoreLimits
+from tests.client.client_cases import ClientTestCase
+from tests.support.fake_cluster import FakeCluster
 
 
 class LockTests(ClientTestCase):

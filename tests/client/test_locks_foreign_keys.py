@@ -5,8 +5,6 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from client_cases import client_on
-from fake_cluster import FakeCluster
 from twisted.internet.defer import Deferred
 
 from hraft.client.errors import LockLost
@@ -14,6 +12,8 @@ from hraft.client.locks import Lock
 from hraft.client.twisted_client import TwistedClient
 from hraft.kv.commands import DeleteRange, GrantLease, Put, RevokeLease, Set, Transaction
 from hraft.limits import StoreLimits
+from tests.client.client_cases import client_on
+from tests.support.fake_cluster import FakeCluster
 
 NAMES = [b"last-run", b"0000000000000001", b"lock-", b"lock-1", b"lock-0000000000000001", b"leader-0000000000000001", b"lock-a/b"]
 

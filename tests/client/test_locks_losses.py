@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from client_cases import ClientTestCase
 from twisted.internet.defer import CancelledError
 from twisted.internet.task import deferLater
 
 from hraft.client.errors import LockLost, LockTimeout
 from hraft.kv.commands import Delete, RevokeLease, Set
+from tests.client.client_cases import ClientTestCase
 
 
 class BlockTests(ClientTestCase):

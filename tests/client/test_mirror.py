@@ -6,8 +6,6 @@ import os
 from dataclasses import dataclass
 from typing import Any
 
-from client_cases import ClientTestCase
-from fake_cluster import FakeCluster
 from twisted.internet.defer import Deferred
 
 from hraft import limits
@@ -17,6 +15,8 @@ from hraft.client.mirror import Mirror
 from hraft.client.results import Change
 from hraft.kv.commands import Delete, DeleteRange, Set, SetMany, Transaction
 from hraft.limits import StoreLimits
+from tests.client.client_cases import ClientTestCase
+from tests.support.fake_cluster import FakeCluster
 
 
 def texts(mirror: Mirror) -> dict[str, str]:

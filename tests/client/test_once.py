@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from client_cases import ClientTestCase
 from twisted.internet.defer import CancelledError, Deferred
 
 from hraft.client.errors import LockLost, LockTimeout, Refused
 from hraft.kv.commands import RevokeLease
+from tests.client.client_cases import ClientTestCase
 
 
 class OnceTests(ClientTestCase):

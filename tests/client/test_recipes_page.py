@@ -7,10 +7,10 @@ from datetime import datetime, timezone
 from pathlib import Path
 from typing import Any
 
-from client_cases import ClientTestCase
 from twisted.internet.task import deferLater
 
 from hraft.client.transactions import Put
+from tests.client.client_cases import ClientTestCase
 
 PAGE = Path(__file__).resolve().parent.parent.parent / "docs" / "recipes.md"
 EXAMPLES = re.findall(r"```python\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)

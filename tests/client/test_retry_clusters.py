@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from client_cases import ClientTestCase
-
 from hraft.client.errors import Compacted, LeaseLost, LeaseNotFound, LockLost, Refused, Unavailable
 from hraft.client.retry import CLIENT_CLUSTER_CHECK_SECONDS
 from hraft.client.transactions import Compare, Put
 from hraft.kv.store import KeyValueStore
+from tests.client.client_cases import ClientTestCase
 
 FIRST, OTHER = "a" * 32, "b" * 32
 #: Created from the data of FIRST.

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from client_cases import ClientTestCase, client_on
-from fake_cluster import Response
 from twisted.internet.defer import succeed
 
 from hraft.client.credentials import Credentials
 from hraft.client.errors import LoginNeeded, Unavailable
 from hraft.client.retry import EndpointList
+from tests.client.client_cases import ClientTestCase, client_on
+from tests.support.fake_cluster import Response
 
 CLUSTER, OTHER = "a" * 32, "b" * 32
 

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import pytest
-from fake_cluster import FakeCluster, Response
-from test_retry_unresponsive_nodes import client_of, outcome_of
 from twisted.internet.defer import succeed
 from twisted.internet.task import Clock
 
 from hraft.client.errors import BadResponse, OutcomeUnknown
 from hraft.client.retry import EndpointList, Request
 from hraft.kv.commands import Set
+from tests.support.client_calls import client_of, outcome_of
+from tests.support.fake_cluster import FakeCluster, Response
 
 ONCE = Request("PUT", "/v1/kv/a", body=b"1", is_write=True, is_repeatable=False)
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 from typing import Any, TypeVar
 
 import pytest
-from client_cases import client_on
-from fake_cluster import FakeCluster, Pausable, ReceivedRequest, Response
 from twisted.internet.address import IPv4Address
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.error import ConnectingCancelledError
@@ -16,25 +14,11 @@ from twisted.web.client import ResponseDone
 from hraft import limits
 from hraft.client.errors import OutcomeUnknown, Unavailable
 from hraft.client.retry import CLIENT_FIRST_ATTEMPT_SECONDS, CLIENT_UNRESPONSIVE_SECONDS
-from hraft.client.twisted_client import TwistedClient
 from hraft.kv.commands import Set
+from tests.support.client_calls import client_of, outcome_of
+from tests.support.fake_cluster import FakeCluster, Pausable, ReceivedRequest, Response
 
 T = TypeVar("T")
-
-
-def client_of(cluster: FakeCluster, first: int = 0, **options: Any) -> TwistedClient:
-    """Return a client that tries the node number `first` first."""
-    client = client_on(cluster, **options)
-    client._caller.endpoints._current = first
-    return client
-
-
-def outcome_of(cluster: FakeCluster, call: Any, seconds: float) -> Any:
-    """Return the result or error of a coroutine, or None if it is not done within so many seconds."""
-    outcome: list[Any] = []
-    Deferred.fromCoroutine(call).addCallbacks(outcome.append, lambda failure: outcome.append(failure.value))
-    cluster.advance(seconds, step=0.05)
-    return outcome[0] if outcome else None
 
 
 @pytest.mark.parametrize("first", [0, 1, 2])

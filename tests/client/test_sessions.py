@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections import Counter
 
-from client_cases import ClientTestCase
 from twisted.internet.task import deferLater
 
 from hraft.client.twisted_client import _Latch
+from tests.client.client_cases import ClientTestCase
 
 
 class LateLatch(_Latch):

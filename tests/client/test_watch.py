@@ -6,8 +6,6 @@ import json
 from random import Random
 from typing import Any
 
-from client_cases import ClientTestCase, client_on
-from fake_cluster import FakeCluster, Response
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.error import ConnectError, ConnectionLost
 
@@ -16,6 +14,8 @@ from hraft.client.errors import BadResponse, Compacted, Refused, Unavailable
 from hraft.client.watch import CLIENT_WATCH_SILENCE_SECONDS, Watch
 from hraft.kv.commands import Delete, Set
 from hraft.limits import StoreLimits
+from tests.client.client_cases import ClientTestCase, client_on
+from tests.support.fake_cluster import FakeCluster, Response
 
 
 class WatchTests(ClientTestCase):

@@ -14,7 +14,6 @@ import pytest
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
-from web_doubles import FakeApplied, FakeLeaderHint, FakeLeaseClock, FakeNode, Reply, Served, WireTestCase, WorkingClock
 
 from hraft import limits
 from hraft.errors import NotLeader, OutcomeUnknown, ProposalDropped, ReadFailed
@@ -27,6 +26,16 @@ from hraft.kv.commands import Put, Set, Transaction
 from hraft.kv.store import KeyValueStore
 from hraft.node.health import DISK_FULL, STATE_DIFFERS, Alarm
 from hraft.web.plans import Executor
+from tests.support.web_doubles import (
+    FakeApplied,
+    FakeLeaderHint,
+    FakeLeaseClock,
+    FakeNode,
+    Reply,
+    Served,
+    WireTestCase,
+    WorkingClock,
+)
 
 RECORDED = json.loads(Path(__file__).with_name("responses.json").read_text("utf-8"))
 

@@ -5,11 +5,8 @@ from __future__ import annotations
 from typing import Any
 from unittest.mock import patch
 
-from test_grpc import GrpcTestCase
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
-from users_doubles import EVERYBODY, USERS, at_once
-from web_doubles import FakeLeaseClock, FakeLeaseTimes
 
 from hraft import limits
 from hraft.auth.logins import Logins
@@ -22,6 +19,9 @@ from hraft.etcd.watch import QUIET_REVISIONS_COUNT
 from hraft.kv.commands import Compact, Set
 from hraft.web.store import watch_hub
 from hraft.web.store.watch_hub import WATCH_BLOCK_REVISIONS_COUNT
+from tests.support.grpc_cases import GrpcTestCase
+from tests.support.users_doubles import EVERYBODY, USERS, at_once
+from tests.support.web_doubles import FakeLeaseClock, FakeLeaseTimes
 
 NO_LEADER = ("14", "etcdserver: no leader")
 

@@ -7,11 +7,8 @@ from itertools import product
 from unittest.mock import patch
 
 from msgspec.structs import replace
-from test_grpc import GrpcTestCase
 from twisted.internet.defer import fail
 from twisted.internet.task import Clock
-from users_doubles import EVERYBODY, USERS, at_once
-from web_doubles import FakeApplied, FakeLeaseClock, FakeNode, Served, post
 
 from hraft import errors
 from hraft.auth.logins import Logins
@@ -26,6 +23,9 @@ from hraft.etcd.service import EtcdService, number_of
 from hraft.http.turns import at_once as all_steps
 from hraft.kv.commands import Compact, Delete, GrantLease, RevokeLease, Set, SetMany, encode_command
 from hraft.web.guard import Guard, Hosts
+from tests.support.grpc_cases import GrpcTestCase
+from tests.support.users_doubles import EVERYBODY, USERS, at_once
+from tests.support.web_doubles import FakeApplied, FakeLeaseClock, FakeNode, Served, post
 
 LOCK, UNLOCK, ELECTION = "/v3lockpb.Lock/Lock", "/v3lockpb.Lock/Unlock", "/v3electionpb.Election/"
 EXPIRED = ("2", "mutex: session is expired")

@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 from twisted.internet.task import Clock
-from users_doubles import EVERYBODY, USERS, at_once
-from web_doubles import FakeLeaseClock, FakeNode, Reply, Served, post
 
 from hraft.auth.logins import Logins
 from hraft.etcd.gateway import EtcdApi
 from hraft.etcd.service import EtcdService
 from hraft.web.guard import Guard, Hosts
+from tests.support.users_doubles import EVERYBODY, USERS, at_once
+from tests.support.web_doubles import FakeLeaseClock, FakeNode, Reply, Served, post
 
 
 def b64(text: str) -> str:

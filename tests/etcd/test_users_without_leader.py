@@ -5,13 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from msgspec.structs import replace
-from test_grpc import GrpcTestCase
-from test_permissions import EXAMPLES
 from twisted.internet.defer import fail
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
-from users_doubles import EVERYBODY, USERS, GuardedSite, at_once
-from web_doubles import FakeLeaseClock, FakeNode, post
 
 from hraft.auth.logins import Logins
 from hraft.errors import ReadFailed
@@ -22,6 +18,10 @@ from hraft.etcd.users import USER_CALLS
 from hraft.kv.commands import Command, RemoveUser, Set, SetUser, encode_command
 from hraft.server.security import ClusterUsers
 from hraft.web.dashboard import FILES
+from tests.support.grpc_cases import GrpcTestCase
+from tests.support.route_examples import EXAMPLES
+from tests.support.users_doubles import EVERYBODY, USERS, GuardedSite, at_once
+from tests.support.web_doubles import FakeLeaseClock, FakeNode, post
 
 ADMIN = EVERYBODY["admin"] or ""
 

@@ -17,15 +17,12 @@ from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.events import DataReceived, ResponseReceived, TrailersReceived
 from msgspec import Struct
-from test_resource import application
 from twisted.internet import reactor
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol
 from twisted.internet.task import Clock, deferLater
 from twisted.internet.testing import AccumulatingProtocol
 from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
-from users_doubles import EVERYBODY, USERS, at_once, basic
-from web_doubles import FakeLeaseClock, FakeNode, Served, get, post
 
 from hraft import limits
 from hraft.auth.logins import FAILED_LOGINS_OF_USER_COUNT, Logins
@@ -40,6 +37,9 @@ from hraft.kv.commands import Set, SetMany
 from hraft.web.access_log import access_log
 from hraft.web.admin.top import Sample
 from hraft.web.guard import Guard, Hosts
+from tests.support.klein_application import application
+from tests.support.users_doubles import EVERYBODY, USERS, at_once, basic
+from tests.support.web_doubles import FakeLeaseClock, FakeNode, Served, get, post
 
 PATHS = {"Watch/Watch": "watch", **{call.name: call.paths[0] for call in CALLS if call.paths}}
 LARGE = b"x" * 1_000_000

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
@@ -11,19 +12,20 @@ import pytest
 from twisted.internet import tcp
 from twisted.internet.error import ConnectionDone
 from twisted.internet.protocol import Protocol
-from twisted.internet.ssl import CertificateOptions, KeyPair
+from twisted.internet.ssl import CertificateOptions, PrivateCertificate
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 from twisted.protocols.tls import TLSMemoryBIOFactory
 from twisted.python.failure import Failure
-from twisted.trial.unittest import SkipTest, SynchronousTestCase
-from web_doubles import Client, FakeApplied, Served, get, post
+from twisted.trial.unittest import SynchronousTestCase
 
 from hraft.http.http1 import HttpConnection
 from hraft.http.messages import Response
 from hraft.http.site import HttpSite
 from hraft.kv.commands import Set
 from hraft.kv.results import Written
+from tests.support import certificates
+from tests.support.web_doubles import Client, FakeApplied, Served, get, post
 
 
 class _Socket(StringTransport, tcp.Connection):
@@ -129,15 +131,13 @@ class BeginningTests(SynchronousTestCase):
             client.hang_up()
 
 
-@pytest.mark.filterwarnings("ignore::DeprecationWarning")  # Twisted's own way to make a certificate
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")  # Twisted's way to load a certificate
 class TlsTests(SynchronousTestCase):
     def test_tls_of_twisted(self) -> None:
         """TLS is a transport like another, also where Twisted does it."""
         served = Served()
-        try:
-            certificate = KeyPair.generate(size=2048).selfSignedCert(1, CN="node0")
-        except AttributeError as error:
-            raise SkipTest(f"this Twisted cannot make a certificate with this pyOpenSSL: {error}") from error
+        made = certificates.node("node0")
+        certificate = PrivateCertificate.loadPEM(Path(made.certificate).read_bytes() + Path(made.key).read_bytes())
         ends = [
             _End(TLSMemoryBIOFactory(certificate.options(), False, served.site, served.clock)),
             _End(TLSMemoryBIOFactory(CertificateOptions(), True, _Recording(), served.clock)),

@@ -7,16 +7,13 @@ from __future__ import annotations
 
 from unittest import TestCase
 
-import test_hraftd_contract
-import test_http1
-import test_kv
-import test_site
-import web_doubles
-from web_doubles import Served, TlsClient, get
-
 from hraft import limits
 from hraft.http.http1 import HTTP_CLOSE_TIMEOUT_SECONDS, HTTP_GRACE_SECONDS, REFUSED_LINGER_SECONDS
 from hraft.kv.commands import Set
+from tests.http import test_http1, test_site
+from tests.support import web_doubles
+from tests.support.web_doubles import Served, TlsClient, get
+from tests.web.store import test_hraftd_contract, test_kv
 
 #: These compare no answers of their own, or ask thousands of connections.
 _NOT_AGAIN = {"test_split_anywhere", "test_the_same_headers_again"}

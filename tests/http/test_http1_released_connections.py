@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from cycles import kept_by_cycles
-from web_doubles import Served, get, post, tls
 
 import twisted
 from hraft import limits
 from hraft.kv.commands import Set
+from tests.support.cycles import kept_by_cycles
+from tests.support.web_doubles import Served, get, post, tls
 
 LARGE = b"x" * 100_000
 POINTS = {

@@ -12,14 +12,14 @@ from h2.events import ConnectionTerminated, DataReceived, Event, ResponseReceive
 from h2.exceptions import StreamClosedError
 from h2.settings import SettingCodes
 from hyperframe.frame import GoAwayFrame
-from test_site import SiteTestCase
-from web_doubles import Client, Served, WorkingClock, get
 
 from hraft import limits
 from hraft.http import http2
 from hraft.http.http2 import Http2Stream
 from hraft.http.problems import Problem
 from hraft.http.turns import SLICE_SECONDS
+from tests.support.site_cases import SiteTestCase
+from tests.support.web_doubles import Client, Served, WorkingClock, get
 
 HEAD = ((b":status", b"200"),)
 TRAILERS = ((b"x-end", b"1"),)

@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 from twisted.internet.defer import Deferred
-from users_doubles import EVERYBODY, GuardedSite
-from web_doubles import Client, Served, get, post
 
 from hraft.http.http1 import ANSWER_PORTION_BYTES, ANSWER_PORTIONS_COUNT, REFUSED_LINGER_SECONDS
 from hraft.http.memory import UNCOUNTED_BYTES, MemoryBudget
 from hraft.kv.commands import Set
+from tests.support.users_doubles import EVERYBODY, GuardedSite
+from tests.support.web_doubles import Client, Served, get, post
 
 LARGE = b"x" * 1_000_000
 

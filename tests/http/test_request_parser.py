@@ -10,11 +10,11 @@ from unittest.mock import patch
 
 from httptools import HttpParserError
 from msgspec import structs
-from web_doubles import get, post
 
 from hraft.http.messages import Request
 from hraft.http.problems import Problem
 from hraft.http.request_parser import HEADERS_KEPT_BYTES, HEADERS_KEPT_COUNT, RequestParser
+from tests.support.web_doubles import get, post
 
 
 def _refuse(data: bytes) -> None:

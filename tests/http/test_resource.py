@@ -19,9 +19,7 @@ from twisted.internet.endpoints import TCP4ClientEndpoint, connectProtocol
 from twisted.internet.protocol import Protocol
 from twisted.internet.testing import AccumulatingProtocol
 from twisted.protocols.policies import WrappingFactory
-from twisted.web.resource import Resource
 from twisted.web.server import Site
-from web_doubles import Client, FakeLeaderHint, FakeLeaseClock, FakeNode, Served, get, post
 
 from hraft import limits
 from hraft.etcd.gateway import EtcdApi
@@ -32,6 +30,8 @@ from hraft.etcd.service import EtcdService
 from hraft.http.site import HttpSite, MountedResource
 from hraft.kv.commands import Set
 from hraft.web.startup import StartupApi
+from tests.support.klein_application import application
+from tests.support.web_doubles import Client, FakeLeaderHint, FakeLeaseClock, FakeNode, Served, get, post
 
 
 def node(clock: Any = None) -> Served:
@@ -41,13 +41,6 @@ def node(clock: Any = None) -> Served:
     return Served(
         node=fake, clock=clock, extensions=lambda hub: [EtcdApi(etcd, hub)], http2=lambda api, hub: GrpcServer(api, etcd, hub)
     )
-
-
-def application(site: HttpSite) -> Site:
-    """Return a Site that has the API at /store."""
-    root = Resource()
-    root.putChild(b"store", MountedResource(site))
-    return Site(root, reactor=site.clock, timeout=None)
 
 
 def mounted(served: Served) -> Client:

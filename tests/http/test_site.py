@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import gc
 import json
-from typing import Any
 
 import pytest
-from twisted.trial.unittest import SynchronousTestCase
-from web_doubles import Client, FakeApplied, Served, WorkingClock, get, post
 
 from hraft import limits
 from hraft.http.http1 import (
@@ -22,6 +19,8 @@ from hraft.kv.commands import Set
 from hraft.kv.results import Written
 from hraft.server.security import TLS_PROTOCOLS
 from hraft.turn_share import REQUESTS_TURN_SECONDS
+from tests.support.site_cases import SiteTestCase
+from tests.support.web_doubles import FakeApplied, Served, WorkingClock, get, post
 
 LIMIT = limits.REQUEST_BODY_BYTES
 CHUNKED = b"POST /key HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n"
@@ -35,38 +34,6 @@ def body_of(size_bytes: int) -> bytes:
 def chunk(data: bytes) -> bytes:
     """One chunk of a body whose length is not declared beforehand."""
     return b"%x\r\n%b\r\n" % (len(data), data)
-
-
-class SiteTestCase(SynchronousTestCase):
-    """A site over a node that answers at once."""
-
-    def setUp(self) -> None:
-        self.served = Served(connections_count=3)
-        self.node = self.served.node
-        self.clock = self.served.clock
-        self.client = self.served.connect()
-
-    def tearDown(self) -> None:
-        for client in self.served.clients:
-            if not client.is_closed:
-                client.hang_up()
-        self.assertEqual([], self.clock.getDelayedCalls())
-
-    def answer(self, client: Client | None = None) -> tuple[int, dict[str, str], bytes]:
-        head, _, body = (client or self.client).received().partition(b"\r\n\r\n")
-        first, *lines = head.decode().split("\r\n")
-        return int(first.split(" ")[1]), dict(line.split(": ", 1) for line in lines), body
-
-    def refused(self, status: int, code: str, client: Client | None = None) -> dict[str, Any]:
-        """The answer is this problem and nothing else, and ends the connection."""
-        found, headers, body = self.answer(client)
-        self.assertEqual(status, found)
-        self.assertEqual("application/problem+json", headers["Content-Type"])
-        self.assertEqual(("close", "no-store", True), (headers["Connection"], headers["Cache-Control"], "Date" in headers))
-        self.assertEqual(str(len(body)), headers["Content-Length"])
-        problem: dict[str, Any] = json.loads(body)
-        self.assertEqual([code, status], [problem["code"], problem["status"]])
-        return problem
 
 
 class BodyLimitTests(SiteTestCase):

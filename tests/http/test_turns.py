@@ -7,13 +7,10 @@ from pkgutil import resolve_name
 from typing import Any
 from unittest.mock import patch
 
-import certificates
 import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
-from watch_doubles import TurningClock
-from web_doubles import Client, Served, TlsClient, WorkingClock, get, post
 
 from hraft import limits
 from hraft.errors import ProposalDropped
@@ -33,6 +30,9 @@ from hraft.kv.commands import Set, SetMany
 from hraft.net.tls_connection import Secured
 from hraft.turn_share import REQUESTS_TURN_SECONDS, SLICE_SECONDS, TLS_TURN_SECONDS
 from hraft.web.store.watch_hub import WATCH_TURN_CHANGES_COUNT
+from tests.support import certificates
+from tests.support.watch_doubles import TurningClock
+from tests.support.web_doubles import Client, Served, TlsClient, WorkingClock, get, post
 
 
 @pytest.fixture

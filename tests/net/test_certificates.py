@@ -7,13 +7,13 @@ from pathlib import Path
 from unittest import TestCase
 from unittest.mock import patch
 
-import certificates
 import pytest
 from cryptography.hazmat.primitives import serialization
 
 from hraft.cli.certs import Made
 from hraft.errors import CertificateUnusable
 from hraft.net.certificates import CLIENT, SERVER, CertificateFiles, load, objection_to_host
+from tests.support import certificates
 
 BOTH = (SERVER, CLIENT)
 #: While what was made for today is valid.

@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 from textwrap import indent
 
-import certificates
 import pytest
 
 from hraft.net.pem import PEM_FILE_BYTES, certificates_in, key_in
+from tests.support import certificates
 
 FIRST, SECOND = (Path(certificates.ca(name)).read_text() for name in ("ca", "other"))
 KEY = Path(certificates.node("localhost").key).read_text()

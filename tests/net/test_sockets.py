@@ -18,7 +18,7 @@ from hraft.client.retry import CLIENT_CLUSTER_CHECK_SECONDS
 from hraft.errors import BadAddress, PortUnusable
 from hraft.net.addresses import Address, Endpoint, parse_listening
 from hraft.net.sockets import ACCEPTED_CONNECTIONS_COUNT, host_endpoint, listen
-from tests.chaos.ports import free_row
+from tests.support.ports import free_row
 
 
 class ListenTests(SynchronousTestCase):

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import socket
 from typing import Any
-from unittest import TestCase, skipUnless
+from unittest import TestCase
 
 from twisted.internet import tcp
 from twisted.internet.testing import StringTransport
 
 from hraft.net.sockets import lose_after, send
+from tests.support.requirements import needs
 
 
 class _Connection(tcp.Connection):
@@ -100,7 +101,7 @@ class SendTests(TestCase):
             self.assertEqual((b"", [b"before"]), (connection.dataBuffer, connection._tempDataBuffer))
 
 
-@skipUnless(hasattr(socket, "TCP_USER_TIMEOUT"), "only Linux has it")
+@needs("linux", hasattr(socket, "TCP_USER_TIMEOUT"), "only Linux has TCP_USER_TIMEOUT")
 class LoseAfterTests(TestCase):
     """What was sent to a machine that is no longer there."""
 

@@ -6,14 +6,14 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
-import certificates
 import pytest
-from tls_doubles import Ends
 from twisted.internet.task import Clock
 
 from hraft.errors import CertificateUnusable
 from hraft.net.certificates import CLIENT, HOST, SERVER, CertificateFiles
 from hraft.net.tls import LiveCertificates
+from tests.net.tls_doubles import Ends
+from tests.support import certificates
 
 
 def of_node(certificate: str | None = None, key: str | None = None, secret: str | None = None) -> LiveCertificates:

@@ -7,17 +7,17 @@ import ssl
 from types import SimpleNamespace
 from unittest import TestCase
 
-import certificates
 import pytest
-from certificates import dialler, server
 from OpenSSL import SSL
-from tls_doubles import Context, Ends
 from twisted.internet.defer import CancelledError
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraft.errors import HandshakeFailed
 from hraft.net.tls import client_context, explain_error, is_refusal
 from hraft.net.tls_connection import TLS_CLOSE_TIMEOUT_SECONDS, TLS_HANDSHAKE_TIMEOUT_SECONDS
+from tests.net.tls_doubles import Context, Ends
+from tests.support import certificates
+from tests.support.certificates import dialler, server
 
 
 class TlsTestCase(SynchronousTestCase):

@@ -8,10 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-import certificates
 import pytest
-from certificates import dialler
-from tls_doubles import Ends
 from twisted.internet.task import Clock
 from twisted.logger import formatEvent, globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
@@ -20,6 +17,9 @@ from hraft.cli.certs import Made
 from hraft.errors import CertificateUnusable
 from hraft.net.certificates import SERVER, CertificateFiles
 from hraft.net.tls import CERTIFICATE_LOOK_SECONDS, LiveCertificates
+from tests.net.tls_doubles import Ends
+from tests.support import certificates
+from tests.support.certificates import dialler
 
 DAY_SECONDS = 24 * 3600.0
 

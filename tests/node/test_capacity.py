@@ -6,8 +6,6 @@ from operator import attrgetter
 
 import msgspec
 import pytest
-from clusters import Cluster, Outcome, delete_command, set_command
-from cycles import kept_by_cycles
 
 from hraft.errors import DiskFull, ProposalDropped, QuotaExceeded
 from hraft.kv.commands import frees_room
@@ -16,6 +14,8 @@ from hraft.node.health import DISK_FULL, QUOTA_EXCEEDED
 from hraft.node.interface import Precautions, Quota, SnapshotPolicy
 from hraft.peers.interface import MemberChange, ShareView
 from hraft.storage.files import DiskUse
+from tests.support.cycles import kept_by_cycles
+from tests.support.node_clusters import Cluster, Outcome, delete_command, set_command
 
 
 class Disks(Cluster):

@@ -7,7 +7,6 @@ from unittest import TestCase
 from unittest.mock import patch
 
 import pytest
-from clusters import EAGER, Cluster, Member, Outcome, set_command
 from twisted.internet.defer import Deferred, fail
 
 from hraft.errors import PeerUnreachable
@@ -16,6 +15,7 @@ from hraft.kv.store import KeyValueStore
 from hraft.node.health import STATE_DIFFERS, Alarm
 from hraft.node.interface import Precautions
 from hraft.peers.interface import CompareState
+from tests.support.node_clusters import EAGER, Cluster, Member, Outcome, set_command
 
 CHECKED = Precautions(check_interval_seconds=5.0, release="1")
 

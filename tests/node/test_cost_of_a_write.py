@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from unittest import TestCase
 
-from clusters import Cluster, Outcome, set_command
-from counted_calls import calls_in
+from tests.support.counted_calls import calls_in
+from tests.support.node_clusters import Cluster, Outcome, set_command
 
 WRITES_COUNT = 256
 

@@ -8,7 +8,6 @@ from typing import Any
 from unittest import TestCase
 
 import pytest
-from clusters import Cluster, Outcome, delete_command, set_command
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
 from twisted.logger import globalLogPublisher
@@ -33,6 +32,7 @@ from hraft.node.interface import Precautions
 from hraft.node.member_status import VIEW_FRESH_SECONDS
 from hraft.peers.interface import ClusterView, ShareView
 from hraft.storage.files import DiskUse
+from tests.support.node_clusters import Cluster, Outcome, delete_command, set_command
 
 MIB = 1024 * 1024
 

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import pytest
-from clusters import environment_for
-from simulated_thread import SimulatedThread
 from twisted.internet.defer import succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
@@ -15,6 +13,8 @@ from hraft.node.events import EventLog
 from hraft.node.log_writer import SMALL_SAVE_ENTRIES_COUNT, LogWriter
 from hraft.raft.codec import new_entry
 from hraft.raft.types import EntryKind, HardState, Save
+from tests.support.node_clusters import environment_for
+from tests.support.simulated_thread import SimulatedThread
 
 SAVE = Save(1, HardState(1))
 

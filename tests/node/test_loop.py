@@ -6,7 +6,6 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from clusters import environment_for
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -28,6 +27,7 @@ from hraft.raft.types import (
     TimeoutNow,
 )
 from hraft.storage.storage import Recovered
+from tests.support.node_clusters import environment_for
 
 SNAPSHOT = Snapshot(9, 1, Configuration())
 NOOP = new_entry(1, 1, EntryKind.NOOP)

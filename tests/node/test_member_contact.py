@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from clusters import Cluster
 from twisted.trial.unittest import SynchronousTestCase
+
+from tests.support.node_clusters import Cluster
 
 
 class MemberContactTests(SynchronousTestCase):

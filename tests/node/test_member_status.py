@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import pytest
-from clusters import CLUSTER_ID, Cluster
 
 from hraft.node.health import DATA_LOST
 from hraft.peers.interface import MemberChange
 from hraft.storage.files import MemoryFileSystem
 from hraft.storage.storage import Storage
+from tests.support.node_clusters import CLUSTER_ID, Cluster
 
 
 def test_the_lag_of_a_dead_member_is_unknown_after_a_change_of_the_leader() -> None:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import pytest
-from clusters import ELECTION_TIMEOUT_SECONDS, Cluster, Member, Outcome
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraft.errors import ChangeRefused, NotLeader, OutcomeUnknown, PeerUnreachable
 from hraft.peers.interface import ChangeOutcome, ForwardChange, JoinOutcome, MemberChange
 from hraft.raft.types import AppendEntries
+from tests.support.node_clusters import ELECTION_TIMEOUT_SECONDS, Cluster, Member, Outcome
 
 
 class MembershipChangeTests(SynchronousTestCase):

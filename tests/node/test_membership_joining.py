@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from clusters import CLUSTER_ID, ELECTION_TIMEOUT_SECONDS, Cluster, Member, Outcome
 from twisted.internet.defer import succeed
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -15,6 +14,7 @@ from hraft.peers.interface import ForwardJoin, JoinOutcome, MemberChange, PeerId
 from hraft.raft.types import AppendEntries, AppendEntriesResponse, Envelope
 from hraft.storage.files import MemoryFileSystem
 from hraft.storage.storage import Storage
+from tests.support.node_clusters import CLUSTER_ID, ELECTION_TIMEOUT_SECONDS, Cluster, Member, Outcome
 
 
 class JoiningTests(SynchronousTestCase):

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import pytest
-from clusters import Cluster, Outcome, set_command
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraft.errors import NodeRemoved
 from hraft.node.interface import Precautions
 from hraft.peers.interface import MemberChange
 from hraft.raft.types import PreVote
+from tests.support.node_clusters import Cluster, Outcome, set_command
 
 
 class RemovalTests(SynchronousTestCase):

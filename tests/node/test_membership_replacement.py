@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import pytest
-from clusters import Cluster, Member, Outcome
 from twisted.internet.task import deferLater
 
 from hraft.errors import ChangeRefused
 from hraft.feature_level import FEATURE_LEVEL
 from hraft.member_names import name_of
 from hraft.peers.interface import JoinOutcome, MemberChange
+from tests.support.node_clusters import Cluster, Member, Outcome
 
 
 def newcomer(cluster: Cluster, name: str = "node2", place: str = "") -> Member:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import pytest
-from clusters import Outcome
 from twisted.internet.defer import CancelledError
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraft.errors import OutcomeUnknown, ProposalDropped
 from hraft.node.proposals import Applied, Proposals
 from hraft.raft.types import EntryId
+from tests.support.node_clusters import Outcome
 
 
 class ProposalsTests(SynchronousTestCase):

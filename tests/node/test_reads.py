@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import pytest
-from clusters import Outcome
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraft.errors import ReadFailed
 from hraft.node.reads import PendingReads
 from hraft.raft.types import ReadReady
+from tests.support.node_clusters import Outcome
 
 
 class WaitingReadsTests(SynchronousTestCase):

@@ -6,7 +6,6 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from clusters import ELECTION_TIMEOUT_SECONDS, Cluster, Member, Outcome
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 
@@ -16,6 +15,7 @@ from hraft.peers.interface import MemberChange, ReadIndex
 from hraft.raft.codec import new_entry
 from hraft.raft.node import RaftNode
 from hraft.raft.types import AppendEntries, Configuration, EntryId, EntryKind, Envelope, HardState, Role, Settings
+from tests.support.node_clusters import ELECTION_TIMEOUT_SECONDS, Cluster, Member, Outcome
 
 TICK_SECONDS = 0.02
 #: How much faster a voter's clock may run than the leader's (docs/http-api.md#consistency-of-reads).

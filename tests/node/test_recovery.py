@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from clusters import EAGER, TIMING, Cluster, Member, Outcome
 
 from hraft.node.recovery import COMMIT_NOTE_SECONDS
 from hraft.raft.types import ORIGIN
+from tests.support.node_clusters import EAGER, TIMING, Cluster, Member, Outcome
 
 
 def restart_alone(cluster: Cluster, member: Member) -> None:

@@ -6,13 +6,13 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
-from clusters import EAGER, Cluster, Member, Outcome, set_command
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from hraft.errors import OutcomeUnknown, ProposalDropped
 from hraft.peers.interface import MemberChange
 from hraft.raft.types import AppendEntries, EntryKind
+from tests.support.node_clusters import EAGER, Cluster, Member, Outcome, set_command
 
 pytestmark = pytest.mark.scenario("C18")
 

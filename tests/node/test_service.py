@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pytest
-from clusters import ELECTION_TIMEOUT_SECONDS, TIMING, Cluster, Member, Outcome, delete_command, set_command
 from twisted.internet.defer import CancelledError, maybeDeferred
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -14,6 +13,7 @@ from hraft.node import LeaderHint
 from hraft.peers.interface import ForwardProposal, ForwardReadIndex
 from hraft.raft.types import UNCOMMITTED_BYTES, AppendEntries, AppendEntriesResponse, Role, Snapshot
 from hraft.simulation.network import Faults
+from tests.support.node_clusters import ELECTION_TIMEOUT_SECONDS, TIMING, Cluster, Member, Outcome, delete_command, set_command
 
 
 class ThreeNodes(SynchronousTestCase):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from functools import partial
 
-from clusters import Cluster, Member
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
@@ -13,6 +12,7 @@ from hraft.errors import ReadFailed
 from hraft.kv.store import KeyValueStore
 from hraft.node.state_machine import Backup
 from hraft.storage.snapshots import read_layout, read_lines
+from tests.support.node_clusters import Cluster, Member
 
 
 async def whole(backup: Backup) -> bytes:

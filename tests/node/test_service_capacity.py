@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from clusters import Cluster, Outcome, set_command
 
 from hraft import limits
 from hraft.errors import DiskFull, ProposalDropped
+from tests.support.node_clusters import Cluster, Outcome, set_command
 
 
 @pytest.mark.scenario("L24")

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from clusters import ELECTION_TIMEOUT_SECONDS, Cluster, Member, Outcome, set_command
 from twisted.logger import LogEvent, globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -14,6 +13,7 @@ from hraft.node.interface import Precautions
 from hraft.raft.types import AppendEntriesResponse, Role
 from hraft.simulation.network import Network
 from hraft.storage.files import DiskUse
+from tests.support.node_clusters import ELECTION_TIMEOUT_SECONDS, Cluster, Member, Outcome, set_command
 
 
 class DiskFaults(SynchronousTestCase):

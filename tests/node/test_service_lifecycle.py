@@ -6,7 +6,6 @@ import time
 from typing import Any
 
 import pytest
-from clusters import ELECTION_TIMEOUT_SECONDS, Cluster, Outcome, environment_for, set_command
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
@@ -15,6 +14,7 @@ from hraft.errors import ChangeRefused, OutcomeUnknown, ProposalDropped, ReadFai
 from hraft.node.environment import check_clock
 from hraft.node.runtime import STOP_TIMEOUT_SECONDS
 from hraft.raft.types import Role
+from tests.support.node_clusters import ELECTION_TIMEOUT_SECONDS, Cluster, Outcome, environment_for, set_command
 
 
 class StoppingTests(SynchronousTestCase):

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from clusters import Cluster, Member
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraft.node.interface import SnapshotPolicy
+from tests.support.node_clusters import Cluster, Member
 
 
 class RecordingObserver:

@@ -7,7 +7,6 @@ from random import Random
 from unittest.mock import patch
 
 import pytest
-from clusters import EAGER, ELECTION_TIMEOUT_SECONDS, Cluster, Member, Outcome, losing, set_command
 from twisted.logger import LogEvent, globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -19,6 +18,7 @@ from hraft.peers.interface import ChunkEnvelope, MemberChange, SnapshotChunk, Sn
 from hraft.raft.types import Envelope, InstallSnapshotResponse, Role
 from hraft.simulation.network import Faults
 from hraft.storage.snapshots import SnapshotFile
+from tests.support.node_clusters import EAGER, ELECTION_TIMEOUT_SECONDS, Cluster, Member, Outcome, losing, set_command
 
 #: So that a store of a few kilobytes makes many chunks.
 SMALL_CHUNK_BYTES = 100

@@ -6,8 +6,6 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from clusters import environment_for
-from simulated_thread import SimulatedThread
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -15,6 +13,8 @@ from hraft.node.events import EventLog
 from hraft.node.snapshot_transfer import SNAPSHOT_TRANSFER_TIMEOUT_SECONDS, SnapshotReceiver
 from hraft.peers.interface import SNAPSHOT_CHUNK_BYTES, ChunkEnvelope, SnapshotChunk, SnapshotChunkResponse
 from hraft.raft.types import Configuration, Envelope, InstallSnapshot, Snapshot
+from tests.support.node_clusters import environment_for
+from tests.support.simulated_thread import SimulatedThread
 
 FILE = b"0123456789"
 

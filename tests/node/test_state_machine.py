@@ -7,8 +7,6 @@ from contextlib import contextmanager
 from typing import Any
 
 import pytest
-from clusters import Outcome, environment_for
-from simulated_thread import SimulatedThread
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -19,6 +17,8 @@ from hraft.node.proposals import Applied, Proposals
 from hraft.node.state_machine import APPLY_TURN_ENTRIES_COUNT, APPLY_TURN_SECONDS, Applier
 from hraft.raft.codec import new_entry
 from hraft.raft.types import Configuration, Entry, EntryId, EntryKind, Snapshot
+from tests.support.node_clusters import Outcome, environment_for
+from tests.support.simulated_thread import SimulatedThread
 
 
 class RecordingMachine:

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
-from clusters import EAGER, Cluster, Member
 from msgspec.structs import replace
 
 from hraft.errors import BadCommand, FormatUnknown, UpgradeNeeded
@@ -14,22 +11,8 @@ from hraft.kv.store import KeyValueStore
 from hraft.peers.interface import MemberChange
 from hraft.raft.codec import decode_entry, new_entry
 from hraft.raft.types import Configuration, EntryKind
-
-
-def old_cluster(**options: Any) -> Cluster:
-    """Three members that were started with the first release: their log has no feature level."""
-    return Cluster(feature_level=None, **options).bootstrap(3)
-
-
-def upgrade(member: Member) -> None:
-    """Restart a member with the present version."""
-    member.crash()
-    member.feature_level = FEATURE_LEVEL
-    member.start()
-
-
-def levels(cluster: Cluster) -> set[int]:
-    return {member.service.feature_level for member in cluster.running()}
+from tests.support.feature_levels import levels, old_cluster, upgrade
+from tests.support.node_clusters import EAGER, Cluster
 
 
 def test_a_new_cluster_begins_with_the_highest_level() -> None:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from test_upgrade import levels, old_cluster, upgrade
 
 from hraft.feature_level import FEATURE_LEVEL
+from tests.support.feature_levels import levels, old_cluster, upgrade
 
 
 @pytest.mark.scenario("O24")

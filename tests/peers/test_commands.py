@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from fake_network import Connection, Host, PeersTestCase, hello_bytes, stranger_at
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.protocols import amp
 
 from hraft.errors import NodeRemoved, OutcomeUnknown, ProposalDropped, ReadFailed
 from hraft.peers import commands, interface
 from hraft.peers.wire import serialized
+from tests.support.fake_network import Connection, Host, PeersTestCase, hello_bytes, stranger_at
 
 
 class ForwardReadIndex(amp.Command):

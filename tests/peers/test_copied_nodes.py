@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from fake_network import Node, PeersTestCase
 
 from hraft.peers.connection import PEER_SILENCE_SECONDS
 from hraft.peers.interface import PeerIdentity
 from hraft.raft.types import AppendEntriesResponse, Envelope, PreVote, RequestVote, RequestVoteResponse, TimeoutNow
+from tests.support.fake_network import Node, PeersTestCase
 
 COPY = "copy:1"
 

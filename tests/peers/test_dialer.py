@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import pytest
-from fake_network import Network, Node, PeersTestCase, hello_bytes, stranger_at
 
 from hraft.errors import BadAddress
 from hraft.peers.connection import PEER_QUEUE_BYTES, PEER_SILENCE_SECONDS, Purpose
 from hraft.peers.interface import PEER_DIAL_TIMEOUT_SECONDS, ChunkEnvelope, SnapshotChunk
 from hraft.raft.codec import new_entry
 from hraft.raft.types import AppendEntries, Configuration, EntryKind, Envelope, Snapshot, TimeoutNow
+from tests.support.fake_network import Network, Node, PeersTestCase, hello_bytes, stranger_at
 
 SNAPSHOT = Snapshot(9, 3, Configuration(voters={"n1": "n1:1"}))
 

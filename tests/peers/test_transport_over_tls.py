@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-import certificates
 import pytest
-from fake_network import Connection, Host, Network, Node, PeersTestCase, Stranger, hello_bytes
 
 from hraft import limits
 from hraft.errors import PeerUnreachable
@@ -16,6 +14,8 @@ from hraft.peers.interface import SNAPSHOT_CHUNK_BYTES, ChunkEnvelope, Forwarded
 from hraft.peers.listener import PEER_HELLO_TIMEOUT_SECONDS
 from hraft.raft.codec import new_entry
 from hraft.raft.types import AppendEntries, Configuration, EntryKind, Envelope, Snapshot, TimeoutNow
+from tests.support import certificates
+from tests.support.fake_network import Connection, Host, Network, Node, PeersTestCase, Stranger, hello_bytes
 
 
 class SecuredNetwork(Network):

@@ -3,8 +3,8 @@
 `World(seed).run()` plays a first act full of faults and a second one without, in which the cluster must recover. Whatever
 may never be raises InvariantBroken; a world that does not recover raises Stuck. A seed is a bug report:
 
-    python tests/raft/raft_worlds.py SEED            tells the story of one seed
-    python tests/raft/raft_worlds.py FIRST LAST      runs many, and prints those that fail
+    python -m tests.raft.raft_worlds SEED            tells the story of one seed
+    python -m tests.raft.raft_worlds FIRST LAST      runs many, and prints those that fail
 """
 
 from __future__ import annotations
@@ -17,10 +17,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from hashlib import sha256
 
-from raft_cluster import Cluster, Server, voters
-
 from hraft.errors import ChangeRefused, NotLeader, ProposalDropped, ReadFailed
 from hraft.raft.types import EntryKind, Envelope, InstallSnapshot, InvariantBroken, Role, Settings, require
+from tests.raft.raft_cluster import Cluster, Server, voters
 
 CHAOS_TICKS = 200
 RECOVERY_TIMEOUTS = 40

@@ -5,8 +5,6 @@ from __future__ import annotations
 from unittest import TestCase
 
 import pytest
-from raft_cluster import Cluster, voters
-from raft_solo import Solo, accepted, append, command, heartbeat, log_of, of_kind
 
 from hraft.raft.types import (
     AppendEntries,
@@ -19,6 +17,8 @@ from hraft.raft.types import (
     Role,
     TimeoutNow,
 )
+from tests.raft.raft_cluster import Cluster, voters
+from tests.support.raft_solo import Solo, accepted, append, command, heartbeat, log_of, of_kind
 
 FIVE = voters("n1", "n2", "n3", "n4", "n5")
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 from unittest import TestCase
 
 import pytest
-from raft_cluster import voters
-from raft_solo import Solo, append, command, heartbeat, log_of
 
 from hraft.raft.types import (
     ORIGIN,
@@ -19,6 +17,8 @@ from hraft.raft.types import (
     Snapshot,
     TimeoutNow,
 )
+from tests.raft.raft_cluster import voters
+from tests.support.raft_solo import Solo, append, command, heartbeat, log_of
 
 
 class AppendEntriesTests(TestCase):

@@ -6,20 +6,6 @@ from unittest import TestCase
 
 import pytest
 from msgspec.structs import replace
-from raft_cluster import Cluster, voters
-from raft_solo import (
-    THREE,
-    Solo,
-    accepted,
-    append,
-    asks_for,
-    command,
-    compacted_leader,
-    configuration_entry,
-    heartbeat,
-    log_of,
-    of_kind,
-)
 
 from hraft.errors import ChangeRefused, NotLeader, ProposalDropped
 from hraft.raft.types import (
@@ -35,6 +21,20 @@ from hraft.raft.types import (
     Settings,
     Snapshot,
     TimeoutNow,
+)
+from tests.raft.raft_cluster import Cluster, voters
+from tests.support.raft_solo import (
+    THREE,
+    Solo,
+    accepted,
+    append,
+    asks_for,
+    command,
+    compacted_leader,
+    configuration_entry,
+    heartbeat,
+    log_of,
+    of_kind,
 )
 
 FIVE = voters("n1", "n2", "n3", "n4", "n5")

@@ -7,8 +7,6 @@ from unittest import TestCase
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from raft_cluster import Disk, first_entry, voters
-from raft_solo import command, configuration_entry
 
 from hraft.errors import Compacted
 from hraft.raft.codec import new_entry
@@ -28,6 +26,8 @@ from hraft.raft.types import (
     TimeoutNow,
     size_of,
 )
+from tests.raft.raft_cluster import Disk, first_entry, voters
+from tests.support.raft_solo import command, configuration_entry
 
 
 def entry(index: int, term: int, size_bytes: int = 0) -> Entry:

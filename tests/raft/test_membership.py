@@ -7,8 +7,6 @@ from unittest.mock import patch
 
 import pytest
 from msgspec.structs import replace
-from raft_cluster import Cluster, voters
-from raft_solo import Solo, accepted, append, command, configuration_entry, heartbeat, log_of, of_kind
 
 from hraft.errors import ChangeRefused, NotLeader, ProposalDropped
 from hraft.raft.types import (
@@ -22,6 +20,8 @@ from hraft.raft.types import (
     Role,
     Snapshot,
 )
+from tests.raft.raft_cluster import Cluster, voters
+from tests.support.raft_solo import Solo, accepted, append, command, configuration_entry, heartbeat, log_of, of_kind
 
 THREE = voters("n1", "n2", "n3")
 

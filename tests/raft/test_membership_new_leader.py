@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from raft_solo import Solo, accepted
 
 from hraft.errors import ChangeRefused
+from tests.support.raft_solo import Solo, accepted
 
 
 @pytest.mark.scenario("M9")

@@ -7,8 +7,6 @@ from unittest import TestCase
 
 import pytest
 from msgspec.structs import replace
-from raft_cluster import Cluster, Disk, voters
-from raft_solo import THREE, Solo, accepted, append, asks_for, command, compacted_leader, heartbeat, log_of, of_kind
 
 from hraft.raft.node import RaftNode
 from hraft.raft.types import (
@@ -32,6 +30,8 @@ from hraft.raft.types import (
     Snapshot,
     TimeoutNow,
 )
+from tests.raft.raft_cluster import Cluster, Disk, voters
+from tests.support.raft_solo import THREE, Solo, accepted, append, asks_for, command, compacted_leader, heartbeat, log_of, of_kind
 
 
 class TermTests(TestCase):

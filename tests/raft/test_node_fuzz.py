@@ -7,20 +7,15 @@ from unittest import TestCase
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from raft_cluster import SETTINGS, voters
-from raft_solo import Solo, command, log_of
 
-from hraft.errors import HraftError
 from hraft.raft.invariants import check_state, check_step, facts
 from hraft.raft.types import (
     AppendEntries,
     AppendEntriesResponse,
     Configuration,
     Entry,
-    EntryId,
     EntryKind,
     Envelope,
-    HardState,
     InstallSnapshot,
     InstallSnapshotResponse,
     PreVote,
@@ -30,6 +25,9 @@ from hraft.raft.types import (
     Snapshot,
     TimeoutNow,
 )
+from tests.raft.raft_cluster import SETTINGS, voters
+from tests.support.raft_actions import BEGINNINGS, act, begin
+from tests.support.raft_solo import Solo, command, log_of
 
 NAMES = ("n1", "n2", "n3", "n4", "")
 names = st.sampled_from(NAMES)
@@ -74,59 +72,6 @@ envelopes = st.builds(Envelope, names, st.sampled_from(("n1", "n1", "n1", "n2"))
 verbs = st.sampled_from(
     ("tick", "time out", "saved", "propose", "read", "add", "remove", "transfer", "snapshot failed", "compact")
 )
-BEGINNINGS = ("new", "follower", "learner", "behind a snapshot", "candidate", "leader", "alone", "leader of many")
-
-
-def begin(how: str) -> Solo:
-    """A node in one of the situations that messages come in."""
-    if how == "new":
-        return Solo(())
-    if how == "behind a snapshot":
-        return Solo((command(4, 1), command(5, 2)), HardState(3, "n2"), Snapshot(4, 1, voters("n1", "n2", "n3")), EntryId(1, 3))
-    if how == "learner":
-        return Solo(log_of(1, configuration=voters("n2", "n3").with_learner("n1", "n1:1")))
-    if how == "alone":
-        return Solo(log_of(1, configuration=voters("n1")))
-    solo = Solo(log_of(1, 1, 2))
-    if how == "candidate":
-        solo.stand()
-    elif how.startswith("leader"):
-        solo.reign()
-        if how == "leader of many":
-            solo.act(lambda: solo.node.add_learner("n4", "n4:1"))
-    return solo
-
-
-def act(solo: Solo, verb: str) -> None:
-    """What the node's own service may ask, at any time."""
-    node = solo.node
-    try:
-        if verb == "tick":
-            node.tick()
-        elif verb == "time out":
-            solo.state.election_ticks += 30
-            node.tick()
-        elif verb == "propose":
-            node.propose(b"{}")
-        elif verb == "read":
-            node.read_index(1)
-        elif verb == "add":
-            node.add_learner("n4", "n4:1")
-        elif verb == "remove":
-            node.remove("n3")
-        elif verb == "transfer":
-            node.transfer(None)
-        elif verb == "snapshot failed":
-            node.snapshot_failed("n2")
-        elif verb == "compact":
-            index = solo.state.applied_index
-            if index > solo.state.snapshot_index:
-                node.compacted(Snapshot(index, node.term_at(index), node.state.configurations.at(index)), index + 1)
-        elif verb == "saved" and solo.saving is not None:
-            save, solo.saving = solo.saving, None
-            node.saved(save.number)
-    except HraftError:
-        return
 
 
 class StepFuzzTests(TestCase):

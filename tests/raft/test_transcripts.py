@@ -7,8 +7,6 @@ from pathlib import Path
 from unittest import TestCase
 
 import pytest
-from raft_cluster import Cluster, Disk, voters
-from transcript import run_transcript
 
 from hraft.errors import HraftError
 from hraft.raft.codec import new_entry
@@ -29,6 +27,8 @@ from hraft.raft.types import (
     Save,
     Settings,
 )
+from tests.raft.raft_cluster import Cluster, Disk, voters
+from tests.raft.transcript import run_transcript
 
 FOLDER = Path(__file__).parent / "transcripts"
 STORIES = sorted(path.stem for path in FOLDER.glob("*.txt"))

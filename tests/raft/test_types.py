@@ -9,7 +9,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
-from raft_cluster import voters
 
 from hraft.errors import ChangeRefused
 from hraft.limits import MEMBERS_COUNT
@@ -18,6 +17,7 @@ from hraft.raft.types import (
     Configuration,
     Settings,
 )
+from tests.raft.raft_cluster import voters
 
 NAMES = ("a", "b", "c", "d", "e")
 

@@ -3,7 +3,7 @@
 To add a release, enter its commit into RELEASES, and run `python -m tests.releases 0.2.0`. This writes `0.2.0/data.tar.xz`: data
 directories, a backup, the users, and expected.json with what is stored. The code of a release comes from the history of git.
 
-`tests/process/test_process_releases.py` uses all of them.
+`test_data.py` and `tests/slow/upgrades` use all of them.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from __future__ import annotations
 import http.client
 import io
 import json
-import os
+import shutil
 import subprocess
 import tarfile
 from base64 import b64decode
@@ -19,10 +19,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 from urllib.parse import quote
 
-import pytest
+from tests.support.requirements import require
 
 if TYPE_CHECKING:
-    from tests.process.cluster import Node
+    from tests.support.processes import Node
 
 FOLDER = Path(__file__).parent
 
@@ -36,16 +36,10 @@ RELEASES = {"0.1.0": Release("6b425c5722b9", 0), "0.2.0": Release("2eed63978d82"
 
 
 def unpack_source(release: str, target: Path) -> Path:
-    """Unpack `hraft/` and `twisted/` of a release, and return the directory.
-
-    Without the history, as in a source distribution, skip the test. With HRAFT_NEEDS_HISTORY=1, which CI sets, fail.
-    """
+    """Unpack `hraft/` and `twisted/` of a release, and return the directory. This requires the history of git."""
     command = ["git", "archive", RELEASES[release].commit, "hraft", "twisted"]
-    try:
-        archive = subprocess.run(command, cwd=FOLDER.parent.parent, capture_output=True, check=True).stdout
-    except (OSError, subprocess.CalledProcessError):
-        end = pytest.fail if os.environ.get("HRAFT_NEEDS_HISTORY") else pytest.skip
-        end(f"release {release} is not in the history of this checkout: clone the whole repository with git")
+    archive = shutil.which("git") and subprocess.run(command, cwd=FOLDER.parent.parent, capture_output=True).stdout
+    require("history", archive, f"release {release} is not in this checkout; clone the whole repository with git")
     return _unpack(archive, target)
 
 

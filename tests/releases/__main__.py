@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from tests.chaos.ports import free_ports
-from tests.process.cluster import Cluster, Node, wait_until
 from tests.releases import FOLDER, RELEASES, ask, contents, unpack_source
+from tests.support.ports import free_ports
+from tests.support.processes import Node, ProcessCluster, wait_until
 
 YEAR_SECONDS = 365 * 24 * 3600
 PASSWORD = "correct horse"
@@ -31,7 +31,7 @@ ODD_KEYS = (
 class Writer:
     """Writes the data of a release with its own nodes. `folder` becomes the archive."""
 
-    def __init__(self, release: Path, folder: Path, cluster: Cluster) -> None:
+    def __init__(self, release: Path, folder: Path, cluster: ProcessCluster) -> None:
         self._release = cluster.release = release
         self._folder = folder
         self._cluster = cluster
@@ -203,7 +203,7 @@ def main(name: str) -> None:
         data = place / "data"
         data.mkdir()
         (place / "nodes").mkdir()
-        cluster = Cluster(place / "nodes")
+        cluster = ProcessCluster(place / "nodes")
         try:
             Writer(unpack_source(name, place / "release"), data, cluster).write(RELEASES[name].feature_level)
         finally:

@@ -4,12 +4,12 @@ import time
 
 import pytest
 import pytest_twisted
-from test_options import parse
 from twisted.internet.task import Clock, LoopingCall, deferLater
 
 from hraft.kv.commands import Set, encode_command
 from hraft.server import monotonic_reactor
 from hraft.server.service import HraftService
+from tests.support.options import parse
 
 
 class Clocks:

@@ -18,6 +18,7 @@ from hraft.kv.records import Record
 from hraft.raft.codec import new_entry
 from hraft.raft.types import EntryKind
 from hraft.server.process import ReactorStalls, files_count
+from tests.support.requirements import needs
 
 
 class EndingTests(SynchronousTestCase):
@@ -95,7 +96,7 @@ class MemoryTests(SynchronousTestCase):
         done = subprocess.run([sys.executable, "-c", script], check=True, capture_output=True, text=True, timeout=120)
         self.assertEqual("True True (10000, 10, 10)", done.stdout.strip())
 
-    @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other C libraries have no such habit")
+    @needs("glibc", platform.libc_ver()[0] == "glibc", "other C libraries have no such habit")
     def test_free_memory_is_returned_to_the_system(self) -> None:
         """Or a node keeps the room of its log for ever, once a snapshot has replaced it. In a process of its own."""
         script = (

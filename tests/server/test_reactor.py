@@ -5,7 +5,6 @@ from __future__ import annotations
 import socket
 import sys
 from typing import Any
-from unittest import skipIf
 
 from twisted.internet.error import ConnectionDone
 from twisted.internet.protocol import Factory, Protocol
@@ -14,6 +13,7 @@ from twisted.python import context, log
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraft.server.reactor import dispatch_events_directly
+from tests.support.requirements import needs
 
 
 class Echo(Protocol):
@@ -33,7 +33,7 @@ class Echo(Protocol):
             raise KeyError("in connectionLost")
 
 
-@skipIf(sys.platform != "linux", "Twisted uses epoll on Linux only")
+@needs("linux", sys.platform == "linux", "Twisted uses epoll on Linux only")
 class DispatchTests(SynchronousTestCase):
     def setUp(self) -> None:
         from twisted.internet.epollreactor import EPollReactor

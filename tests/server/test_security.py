@@ -9,7 +9,6 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from held_thread import DeafReactor
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.logger import LogEvent, globalLogPublisher
 
@@ -31,6 +30,7 @@ from hraft.server.options import Options, parse_options
 from hraft.server.security import ACCESS_CHECK_SECONDS, Access
 from hraft.web.guard import Hosts
 from hraft.web.permissions import READER
+from tests.support.held_thread import DeafReactor
 
 ADA = User("ada", "write", tokens=(hash_token("ada"),))
 

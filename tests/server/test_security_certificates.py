@@ -6,9 +6,7 @@ from pathlib import Path
 from typing import Any
 from unittest import TestCase
 
-import certificates
 import pytest
-from test_options import parse
 from twisted.internet.protocol import Factory
 from twisted.internet.task import Clock
 from twisted.internet.testing import MemoryReactorClock
@@ -21,6 +19,8 @@ from hraft.net.certificates import CertificateFiles
 from hraft.net.tls_connection import Secured, SecuredEndpoint
 from hraft.server.security import Access, NodeCertificates
 from hraft.server.service import HraftService
+from tests.support import certificates
+from tests.support.options import parse
 
 
 def http(made: Made) -> tuple[str, ...]:

@@ -11,13 +11,13 @@ from unittest import TestCase
 from unittest.mock import patch
 
 import pytest
-from held_thread import DeafReactor
-from test_options import parse
 from twisted.internet.defer import succeed
 
 from hraft.errors import BadCommand, DirectoryUnusable
 from hraft.server.service import HraftService
 from hraft.storage.files import LocalFileSystem
+from tests.support.held_thread import DeafReactor
+from tests.support.options import parse
 
 
 class ServiceTests(TestCase):

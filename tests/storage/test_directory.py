@@ -16,12 +16,12 @@ from zlib import crc32
 
 import pytest
 from msgspec.structs import replace
-from storage_samples import FaultAt, disk_with, lucks
 
 from hraft.errors import DirectoryUnusable, FormatUnknown, LogCorrupted, StorageFailed
 from hraft.simulation.disk import PowerCut, SimulatedDisk
 from hraft.storage.directory import DataDirectory, Identity, read_identity, write_identity
 from hraft.storage.files import LocalFileSystem
+from tests.storage.storage_samples import FaultAt, disk_with, lucks
 
 WHO = Identity("cluster-a", 'node"0')
 

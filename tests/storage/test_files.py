@@ -10,12 +10,11 @@ from pathlib import Path
 from unittest import TestCase
 from unittest.mock import patch
 
-from storage_samples import CLUSTER, STORY, essence, expected, lines, snapshot
-
 from hraft.metrics import DiskCounters
 from hraft.storage.files import LocalFileSystem, disk_use
 from hraft.storage.log import SEGMENT_PADDING_BYTES
 from hraft.storage.storage import Storage
+from tests.storage.storage_samples import CLUSTER, STORY, essence, expected, lines, snapshot
 
 
 class LocalTests(TestCase):

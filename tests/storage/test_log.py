@@ -7,7 +7,15 @@ from unittest import TestCase
 from zlib import crc32
 
 import pytest
-from storage_samples import (
+
+from hraft import limits
+from hraft.errors import LogCorrupted
+from hraft.raft.codec import new_entry
+from hraft.raft.types import EntryKind, HardState, Save
+from hraft.simulation.disk import SimulatedDisk
+from hraft.storage.log import encode_batch, read_log, segment_name
+from hraft.storage.storage import Recovered
+from tests.storage.storage_samples import (
     check_shape,
     disk_with,
     durable,
@@ -19,14 +27,6 @@ from storage_samples import (
     snapshot,
     worst_luck,
 )
-
-from hraft import limits
-from hraft.errors import LogCorrupted
-from hraft.raft.codec import new_entry
-from hraft.raft.types import EntryKind, HardState, Save
-from hraft.simulation.disk import SimulatedDisk
-from hraft.storage.log import encode_batch, read_log, segment_name
-from hraft.storage.storage import Recovered
 
 SAVES: tuple[Save, ...] = (
     save(HardState(1, "n1"), entry(1, 1)),

@@ -6,7 +6,14 @@ from unittest import TestCase
 from zlib import crc32
 
 import pytest
-from storage_samples import (
+
+from hraft.errors import FormatUnknown, LogCorrupted
+from hraft.peers.interface import SNAPSHOT_CHUNK_BYTES
+from hraft.raft.types import HardState, Install
+from hraft.simulation.disk import SimulatedDisk
+from hraft.storage.snapshots import SNAPSHOTS_KEPT_COUNT, encode
+from hraft.storage.storage import Storage
+from tests.storage.storage_samples import (
     CLUSTER,
     disk_with,
     durable,
@@ -19,13 +26,6 @@ from storage_samples import (
     snapshot,
     worst_luck,
 )
-
-from hraft.errors import FormatUnknown, LogCorrupted
-from hraft.peers.interface import SNAPSHOT_CHUNK_BYTES
-from hraft.raft.types import HardState, Install
-from hraft.simulation.disk import SimulatedDisk
-from hraft.storage.snapshots import SNAPSHOTS_KEPT_COUNT, encode
-from hraft.storage.storage import Storage
 
 OLDER = "node/snapshots/00000000000000000004-00000000000000000001.jsonl"
 NEWER = "node/snapshots/00000000000000000008-00000000000000000001.jsonl"

@@ -6,7 +6,13 @@ from collections.abc import Iterator
 from unittest import TestCase
 
 import pytest
-from storage_samples import (
+
+from hraft.errors import FormatUnknown, LogCorrupted
+from hraft.raft.types import ORIGIN, HardState, Install
+from hraft.simulation.disk import SimulatedDisk
+from hraft.storage.files import MemoryFileSystem
+from hraft.storage.storage import Recovered, Storage
+from tests.storage.storage_samples import (
     CLUSTER,
     CONFIGURATION,
     STORY,
@@ -24,12 +30,6 @@ from storage_samples import (
     snapshot,
     takes_snapshot,
 )
-
-from hraft.errors import FormatUnknown, LogCorrupted
-from hraft.raft.types import ORIGIN, HardState, Install
-from hraft.simulation.disk import SimulatedDisk
-from hraft.storage.files import MemoryFileSystem
-from hraft.storage.storage import Recovered, Storage
 
 
 class Contract:

@@ -5,7 +5,11 @@ from __future__ import annotations
 from unittest import TestCase
 
 import pytest
-from storage_samples import (
+
+from hraft.raft.types import HardState
+from hraft.simulation.disk import PowerCut, SimulatedDisk
+from hraft.storage.log import read_log
+from tests.storage.storage_samples import (
     STORY,
     FaultAt,
     best_luck,
@@ -20,10 +24,6 @@ from storage_samples import (
     save,
     worst_luck,
 )
-
-from hraft.raft.types import HardState
-from hraft.simulation.disk import PowerCut, SimulatedDisk
-from hraft.storage.log import read_log
 
 
 def run_until_power_cut(number: int) -> tuple[SimulatedDisk, int] | None:

@@ -8,7 +8,13 @@ from functools import partial
 from unittest import TestCase
 
 import pytest
-from storage_samples import (
+
+from hraft.errors import LogCorrupted, StorageFailed, StorageFull
+from hraft.raft.types import HardState
+from hraft.simulation.disk import PowerCut, SimulatedDisk, SimulatedFile
+from hraft.storage.files import write_all
+from hraft.storage.storage import Storage
+from tests.storage.storage_samples import (
     CLUSTER,
     STORY,
     FaultAt,
@@ -31,12 +37,6 @@ from storage_samples import (
     takes_snapshot,
     worst_luck,
 )
-
-from hraft.errors import LogCorrupted, StorageFailed, StorageFull
-from hraft.raft.types import HardState
-from hraft.simulation.disk import PowerCut, SimulatedDisk, SimulatedFile
-from hraft.storage.files import write_all
-from hraft.storage.storage import Storage
 
 
 def sweep(problem: int, lasts: bool, reads_too: bool) -> list[str]:

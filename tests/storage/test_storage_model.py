@@ -8,11 +8,22 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
-from storage_samples import StorageModel, check_shape, durable, entry, essence, lines, receives, save, snapshot, worst_luck
 
 from hraft.raft.types import HardState, Install, Save
 from hraft.simulation.disk import SimulatedDisk
 from hraft.storage.log import encode_batch, read_log
+from tests.storage.storage_samples import (
+    StorageModel,
+    check_shape,
+    durable,
+    entry,
+    essence,
+    lines,
+    receives,
+    save,
+    snapshot,
+    worst_luck,
+)
 
 
 class StorageLives(RuleBasedStateMachine):

@@ -12,7 +12,6 @@ from treq.testing import RequestTraversalAgent
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 from twisted.web.resource import Resource
-from web_doubles import URL, FakeLeaderHint, FakeLeaseClock, Served
 
 from hraft.client.client import Client
 from hraft.client.errors import ConditionFailed, LeaseNotFound, Refused
@@ -20,7 +19,8 @@ from hraft.client.transactions import Compare, Delete, Get, Increment, Put
 from hraft.client.twisted_client import TwistedDriver
 from hraft.kv import commands
 from hraft.kv.commands import CloseSession
-from tests.client.fake_cluster import RequestBody
+from tests.support.fake_cluster import RequestBody
+from tests.support.web_doubles import URL, FakeLeaderHint, FakeLeaseClock, Served
 
 T = TypeVar("T")
 

@@ -9,8 +9,6 @@ from typing import Any
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
-from watch_doubles import put
-from web_doubles import Client, FakeNode, Served, WireTestCase, get
 
 from hraft import limits
 from hraft.errors import NodeRemoved, ReadFailed
@@ -21,6 +19,8 @@ from hraft.node.member_status import MemberStatus
 from hraft.raft.types import Configuration
 from hraft.web.dashboard import FILES, LATENCY_SECONDS, Feed, Page, Pulse
 from hraft.web.guard import Guard, Hosts
+from tests.support.watch_doubles import put
+from tests.support.web_doubles import Client, FakeNode, Served, WireTestCase, get
 
 RULES = ("default-src 'none'", "script-src 'self'", "style-src 'self'", "frame-ancestors 'none'", "base-uri 'none'")
 #: What would make HTML or a script of a text.

@@ -6,7 +6,6 @@ from base64 import b64encode
 from typing import Any
 
 import pytest
-from held_thread import HeldThread
 from klein import Klein
 from twisted.internet.address import IPv4Address
 from twisted.internet.defer import maybeDeferred
@@ -15,8 +14,6 @@ from twisted.internet.testing import StringTransport
 from twisted.protocols.haproxy._wrapper import HAProxyWrappingFactory
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
-from users_doubles import EVERYBODY, USERS, GuardedSite
-from web_doubles import Served, get
 
 from hraft.auth.logins import FAILED_LOGINS_OF_USER_COUNT
 from hraft.http.messages import DONE, Request, Response
@@ -26,6 +23,9 @@ from hraft.web.api import Api
 from hraft.web.guard import Guard, Hosts
 from hraft.web.permissions import READER
 from hraft.web.routing import Endpoint
+from tests.support.held_thread import HeldThread
+from tests.support.users_doubles import EVERYBODY, USERS, GuardedSite
+from tests.support.web_doubles import Served, get
 
 
 class New:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 from twisted.trial.unittest import SynchronousTestCase
-from users_doubles import GuardedSite
-from web_doubles import Served, get, post
 
 from hraft.http.messages import Request
 from hraft.web.guard import Guard, Hosts
+from tests.support.users_doubles import GuardedSite
+from tests.support.web_doubles import Served, get, post
 
 
 def asked(hosts: Hosts, method: str, *headers: str, host: str = "localhost:11000") -> tuple[int, bytes]:

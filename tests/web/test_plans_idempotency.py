@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from twisted.internet.defer import Deferred
-from web_doubles import ApiTestCase
 
 from hraft.kv.commands import Once, Set
+from tests.support.web_doubles import ApiTestCase
 
 
 class IdempotencyTests(ApiTestCase):

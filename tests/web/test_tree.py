@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, cast
 
-from web_doubles import Served, WireTestCase
-
 from hraft.kv.store import KeyValueStore
 from hraft.web.tree import node_api
+from tests.support.web_doubles import Served, WireTestCase
 
 
 class Tally:

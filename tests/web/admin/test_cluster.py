@@ -6,12 +6,12 @@ import json
 from typing import Any
 
 import pytest
-from web_doubles import ApiTestCase, FakeLeaderHint
 
 from hraft.errors import BadAddress, ChangeRefused, NodeRemoved, NotLeader, OutcomeUnknown, PeerUnreachable, WrongPeer
 from hraft.node.member_status import MemberStatus
 from hraft.peers.interface import JoinOutcome
 from hraft.raft.types import Configuration
+from tests.support.web_doubles import ApiTestCase, FakeLeaderHint
 
 
 class ContactsTests(ApiTestCase):

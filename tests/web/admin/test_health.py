@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import gc
 
-from held_thread import HeldThread
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
-from users_doubles import EVERYBODY, USERS, at_once
-from web_doubles import Client, WireTestCase, get
 
 from hraft.auth.logins import Logins
 from hraft.errors import DiskFull, NodeRemoved
@@ -17,6 +14,9 @@ from hraft.node.health import STATE_DIFFERS, Alarm, Check
 from hraft.server.bootstrap import Bootstrap
 from hraft.web.guard import Guard, Hosts
 from hraft.web.startup import StartupApi
+from tests.support.held_thread import HeldThread
+from tests.support.users_doubles import EVERYBODY, USERS, at_once
+from tests.support.web_doubles import Client, WireTestCase, get
 
 WELL = (Check("leader", True, "node1"), Check("disk", True))
 ILL = (Check("leader", True, "node1"), Check("quorum", False, "1 of 3 voters\nwere heard"))

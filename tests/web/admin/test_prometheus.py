@@ -9,12 +9,10 @@ from datetime import datetime, timezone
 from pathlib import Path
 
 import yaml
-from counted_calls import calls_in
 from prometheus_client.metrics_core import Metric
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as parse_openmetrics
 from prometheus_client.parser import text_string_to_metric_families as parse
 from twisted.internet.task import Clock
-from web_doubles import Served, WireTestCase
 
 from hraft.kv.commands import GrantLease, OpenSession, Set, SetMany, encode_command
 from hraft.metrics import DiskCounters, Histogram, Traffic
@@ -24,6 +22,8 @@ from hraft.raft.types import FollowerStatus
 from hraft.server.process import ReactorStalls
 from hraft.storage.files import DiskUse
 from hraft.web.admin.prometheus import METRICS
+from tests.support.counted_calls import calls_in
+from tests.support.web_doubles import Served, WireTestCase
 
 ROOT = Path(__file__).resolve().parents[3]
 

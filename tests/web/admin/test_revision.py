@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from web_doubles import WireTestCase
-
 from hraft.kv.commands import Set
+from tests.support.web_doubles import WireTestCase
 
 
 class RevisionTests(WireTestCase):

@@ -6,8 +6,6 @@ from collections.abc import Iterator
 from functools import partial
 
 from twisted.internet.defer import maybeDeferred
-from watch_doubles import put
-from web_doubles import Client
 
 from hraft import limits
 from hraft.errors import LogCorrupted, ReadFailed
@@ -15,7 +13,9 @@ from hraft.kv.store import KeyValueStore
 from hraft.node.state_machine import Backup
 from hraft.raft.types import Snapshot
 from hraft.storage.snapshots import read_layout, read_lines, verify
-from tests.web.store.test_watch import WatchTestCase, unchunked
+from tests.support.watch_cases import WatchTestCase, unchunked
+from tests.support.watch_doubles import put
+from tests.support.web_doubles import Client
 
 PATH = "/v1/snapshot"
 

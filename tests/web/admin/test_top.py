@@ -6,10 +6,10 @@ import json
 from typing import Any
 
 import pytest
-from users_doubles import GuardedSite
-from web_doubles import Client
 
 from hraft.web.access_log import Observer, access_log
+from tests.support.users_doubles import GuardedSite
+from tests.support.web_doubles import Client
 
 
 def test_a_line_for_each_request() -> None:

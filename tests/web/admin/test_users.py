@@ -8,11 +8,11 @@ from unittest.mock import patch
 
 import pytest
 from twisted.internet.defer import Deferred
-from users_doubles import USERS, SharedUsers, basic
-from web_doubles import FakeApplied, Served, get
 
 from hraft import limits
 from hraft.auth.users import hash_password, hash_token, is_password
+from tests.support.users_doubles import USERS, SharedUsers, basic
+from tests.support.web_doubles import FakeApplied, Served, get
 
 BOB = {"user": "bob", "role": "write", "password": "sesame street"}
 DONE = {"user": "bob", "is_in_file": False, "has_admin": True}

@@ -5,10 +5,9 @@ from __future__ import annotations
 from typing import Any
 from unittest import mock
 
-from web_doubles import WireTestCase
-
 from hraft.kv.commands import Set, SetMany
 from hraft.web.store import browse
+from tests.support.web_doubles import WireTestCase
 
 
 class BrowseTests(WireTestCase):

@@ -6,7 +6,6 @@ import json
 from typing import Any
 
 import pytest
-from web_doubles import ApiTestCase, FakeApplied, FakeLeaderHint
 
 from hraft.errors import (
     BadCommand,
@@ -21,6 +20,7 @@ from hraft.errors import (
 )
 from hraft.kv.commands import Delete, Set, SetMany
 from hraft.kv.results import Refused, Written, encode_result
+from tests.support.web_doubles import ApiTestCase, FakeApplied, FakeLeaderHint
 
 
 class WriteTests(ApiTestCase):

@@ -10,9 +10,8 @@ import json
 from dataclasses import dataclass
 from unittest import TestCase
 
-from web_doubles import Client, FakeLeaderHint, Served, get
-
 from hraft.kv.commands import Set
+from tests.support.web_doubles import Client, FakeLeaderHint, Served, get
 
 NOTHING = b""
 

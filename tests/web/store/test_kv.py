@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from web_doubles import FakeApplied, FakeLeaderHint, WireTestCase
 
 from hraft import limits
 from hraft.errors import OutcomeUnknown, ReadFailed
 from hraft.kv.commands import Compact, Delete, GrantLease, Set
 from hraft.kv.results import Written, encode_result
 from hraft.node.interface import ReadLevel
+from tests.support.web_doubles import FakeApplied, FakeLeaderHint, WireTestCase
 
 
 class ReadTests(WireTestCase):

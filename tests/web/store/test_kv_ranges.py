@@ -8,10 +8,10 @@ from unittest import mock
 
 from hypothesis import given
 from hypothesis import strategies as st
-from web_doubles import WireTestCase
 
 from hraft import limits
 from hraft.kv.commands import Compact, Delete, Set, SetMany
+from tests.support.web_doubles import WireTestCase
 
 
 class ListingTests(WireTestCase):

@@ -5,12 +5,12 @@ from __future__ import annotations
 from unittest import mock
 
 from twisted.internet.defer import fail
-from web_doubles import FakeLeaderHint, WireTestCase
 
 from hraft import limits
 from hraft.errors import ReadFailed
 from hraft.kv.commands import GrantLease, OpenSession, Put, Set, Transaction, encode_command
 from hraft.raft.types import FollowerStatus
+from tests.support.web_doubles import FakeLeaderHint, WireTestCase
 
 
 class LeaseTests(WireTestCase):

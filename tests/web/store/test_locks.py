@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 import msgspec
-from web_doubles import WireTestCase
 
 from hraft.kv.commands import Put, Set, Transaction
 from hraft.lock_keys import LockHolder, write_holder
+from tests.support.web_doubles import WireTestCase
 
 ADA = LockHolder("web1", "ada", "backup.sh", 4711, 7.0, "")
 

@@ -10,10 +10,10 @@ from unittest import mock
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from web_doubles import WireTestCase
 
 from hraft import limits
 from hraft.kv.commands import GrantLease, Set
+from tests.support.web_doubles import WireTestCase
 
 A = {"put": {"key": "a", "value": "1"}}
 

@@ -2,12 +2,7 @@
 
 from __future__ import annotations
 
-import json
-from typing import Any
-
 from twisted.trial.unittest import SynchronousTestCase
-from watch_doubles import delete, messages, put, put_many, store, told
-from web_doubles import Client, Served, get
 
 from hraft import limits
 from hraft.errors import ReadFailed
@@ -17,70 +12,11 @@ from hraft.kv.commands import Set
 from hraft.kv.store import KeyValueStore
 from hraft.limits import StoreLimits
 from hraft.web.store.watch_hub import Form
+from tests.support.watch_cases import WatchTestCase, unchunked
+from tests.support.watch_doubles import delete, messages, put, put_many, store, told
+from tests.support.web_doubles import Served, get
 
 LINES = "Accept: application/x-ndjson"
-
-
-def unchunked(data: bytes) -> tuple[bytes, bool]:
-    """What chunks hold, and whether the last one has come."""
-    body, rest = b"", data
-    while rest:
-        size, _, rest = rest.partition(b"\r\n")
-        length = int(size, 16)
-        if not length:
-            return body, True
-        body, rest = body + rest[:length], rest[length + 2 :]
-    return body, False
-
-
-class WatchTestCase(SynchronousTestCase):
-    """A site with a fake node."""
-
-    def setUp(self) -> None:
-        self.served = Served()
-        self.node = self.served.node
-        self.head = b""
-
-    def tearDown(self) -> None:
-        for client in self.served.clients:
-            if not client.is_closed:
-                client.hang_up()
-        self.assertEqual([], self.served.clock.getDelayedCalls())
-
-    def ask(self, path: str, *headers: str, method: str = "GET") -> Client:
-        """Send a request for a watch, and let the node confirm that it is up to date."""
-        client = self.served.connect()
-        client.send(get(path, *headers, method=method))
-        for asked in self.node.asked:
-            if not asked.answer.called:
-                asked.answer.callback(1)
-        return client
-
-    def watch(self, query: str = "", *headers: str) -> Client:
-        client = self.ask(f"/v1/watch{query}", *headers)
-        self.head, _, rest = client.transport.value().partition(b"\r\n\r\n")
-        self.assertIn(b"HTTP/1.1 200 OK", self.head)
-        client.transport.io.seek(0)
-        client.transport.io.truncate()
-        client.transport.io.write(rest)
-        return client
-
-    def received(self, client: Client) -> bytes:
-        """What came since the last look, without its chunks."""
-        self.settle()
-        return unchunked(client.received())[0]
-
-    def settle(self) -> None:
-        for _ in range(50):
-            self.served.clock.advance(0)
-
-    def refused(self, path: str, status: int, code: str, *headers: str, method: str = "GET") -> dict[str, Any]:
-        head, _, body = self.ask(path, *headers, method=method).received().partition(b"\r\n\r\n")
-        self.assertIn(b"HTTP/1.1 %d " % status, head, body)
-        self.assertIn(b"Content-Type: application/problem+json", head)
-        problem: dict[str, Any] = json.loads(body)
-        self.assertEqual(code, problem["code"])
-        return problem
 
 
 class StreamTests(WatchTestCase):

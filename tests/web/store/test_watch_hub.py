@@ -9,13 +9,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
-from watch_doubles import ALL, FakeStream, Watched, change, delete, expected, messages, put, put_many, store, told
 
 from hraft import limits
 from hraft.http.problems import Problem
 from hraft.kv.commands import Command, Compact, prefix_end
 from hraft.kv.history import Event
 from hraft.web.store.watch_hub import WATCH_TURN_CHANGES_COUNT, WatchFilter
+from tests.support.watch_doubles import ALL, FakeStream, Watched, change, delete, expected, messages, put, put_many, store, told
 
 A_KEY, PREFIX = WatchFilter(b"a", None), WatchFilter(b"b/", prefix_end(b"b/"))
 

@@ -1,1 +1,0 @@
-"""Run real nodes with faults, and check the history of their clients. `python -m tests.chaos --help`."""

@@ -1,0 +1,166 @@
+"""The layers of hraft: a module imports only from layers below its own, and the pure packages do not touch the outside world."""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Iterator
+from pathlib import Path
+
+from tests.support.paths import ROOT
+
+#: What every package may import.
+BASE = ("old_names", "errors", "limits", "feature_level", "member_names", "lock_keys", "operating_system")
+#: The layers of docs/architecture.md from the bottom up: a package or module, and the packages and modules that it may import.
+MAY_IMPORT: dict[str, tuple[str, ...]] = {
+    "__init__": (),
+    "old_names": (),
+    "errors": (),
+    "limits": (),
+    "feature_level": (),
+    "member_names": (),
+    "lock_keys": (),
+    "operating_system": ("errors",),
+    "metrics": (),
+    "turn_share": (),
+    "raft": BASE,
+    "kv": BASE,
+    "net": (*BASE, "turn_share"),
+    "storage": (*BASE, "metrics", "raft"),
+    "peers": (*BASE, "metrics", "raft", "net"),
+    "auth": (*BASE, "kv", "net"),
+    "client": (*BASE, "net"),
+    "http": (*BASE, "turn_share", "net"),
+    "node": (*BASE, "metrics", "turn_share", "raft", "storage", "peers.interface"),
+    "web": (*BASE, "__init__", "metrics", "turn_share", "raft", "kv", "net", "auth", "http", "node", "peers.interface"),
+    "etcd": (*BASE, "kv", "net", "auth", "http", "node", "peers.interface", "web"),
+    "server": (*BASE, "__init__", "metrics", "kv", "net", "storage", "peers", "auth", "client", "http", "node", "web", "etcd"),
+    "serve": (),
+    "cli": (*BASE, "__init__", "raft", "kv", "net", "storage", "auth", "client", "server.node_process"),
+    "__main__": ("cli", "serve"),
+    "simulation": (*BASE, "raft", "kv", "storage", "peers.interface", "node", "server.lease_expiry"),
+    "testing": ("old_names", "simulation", "server.node_process"),
+}
+#: The imports that may close a cycle, under TYPE_CHECKING only: a client makes leases, locks and mirrors, which use their client.
+CYCLES = {(f"client.{name}", "client.client") for name in ("follower", "leases", "lock_queue", "locks", "mirror", "once")}
+PURE = {"raft", "kv"}
+FORBIDDEN_IN_PURE = {"twisted", "time", "random", "os", "socket", "threading", "datetime", "asyncio", "logging", "uuid"}
+
+
+def _modules() -> dict[str, Path]:
+    """Every module by its dotted name below hraft; the package itself is `__init__`."""
+    found = {}
+    for path in sorted((ROOT / "hraft").rglob("*.py")):
+        parts = path.relative_to(ROOT / "hraft").with_suffix("").parts
+        found[".".join(parts[:-1] if parts[-1] == "__init__" and len(parts) > 1 else parts)] = path
+    return found
+
+
+MODULES = _modules()
+
+
+def _imports(path: Path, with_type_checking: bool = True) -> Iterator[str]:
+    """Every import of a module, wherever it stands. Those of hraft's own modules begin with `hraft.`."""
+    tree = ast.parse(path.read_text("utf-8"))
+    if not with_type_checking:
+        tree.body = [node for node in tree.body if not (isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING")]
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Import):
+            yield from (alias.name for alias in node.names)
+        elif isinstance(node, ast.ImportFrom):
+            assert not node.level, f"{path} has a relative import"
+            package = (node.module or "").removeprefix("hraft").removeprefix(".")
+            for alias in node.names:
+                module = f"{package}.{alias.name}".removeprefix(".")
+                if not (node.module or "").startswith("hraft"):
+                    yield node.module or ""
+                elif module in MODULES:
+                    yield f"hraft.{module}"
+                else:
+                    yield f"hraft.{package or '__init__'}"
+
+
+def _is_below(name: str, layers: tuple[str, ...]) -> bool:
+    return any(name == layer or name.startswith(f"{layer}.") for layer in layers)
+
+
+def test_every_import_goes_down() -> None:
+    """Each layer can be read and tested without those above it."""
+    wrong = []
+    for module, path in MODULES.items():
+        layer = module.split(".")[0]
+        # The package itself imports the public names only for type checkers, and on first use.
+        for name in sorted(set(_imports(path, with_type_checking=module != "__init__"))):
+            if name.startswith("hraft.") and not _is_below(name.removeprefix("hraft."), (*MAY_IMPORT[layer], layer)):
+                wrong.append(f"{module} imports {name}")
+    assert [] == wrong
+
+
+def test_the_wings_of_the_api_are_independent() -> None:
+    """What every route passes depends on no route, except for the two modules that list them. `http/` depends on none of it."""
+    wings = ("web.store", "web.admin", "web.dashboard")
+    wrong = [
+        f"{module} imports {name}"
+        for module, path in MODULES.items()
+        if _is_below(module, ("web",)) and not _is_below(module, ("web.tree", "web.startup", "web.dashboard"))
+        for name in sorted(set(_imports(path)))
+        for wing in wings
+        if _is_below(name.removeprefix("hraft."), (wing,)) and not _is_below(module, (wing,))
+    ]
+    assert [] == wrong
+
+
+def test_pure_packages_are_functions_of_their_inputs() -> None:
+    """No clock, random source, file, thread or log."""
+    wrong = [
+        f"{module} imports {name}"
+        for module, path in MODULES.items()
+        if module.split(".")[0] in PURE
+        for name in sorted(set(_imports(path)))
+        if name.split(".")[0] in FORBIDDEN_IN_PURE
+    ]
+    assert [] == wrong
+
+
+def test_no_import_cycles() -> None:
+    """Neither inside a package nor under TYPE_CHECKING, so that each module can be understood after those it imports."""
+    graph = {}
+    for module, path in MODULES.items():
+        # The package itself imports the public names only for type checkers, and on first use.
+        every = _imports(path, with_type_checking=module != "__init__")
+        counted = {name for name in every if (module, name.removeprefix("hraft.")) not in CYCLES}
+        names = {name.removeprefix("hraft.") for name in (*_imports(path, False), *counted) if name.startswith("hraft.")}
+        graph[module] = sorted(names - {module})
+    done: set[str] = set()
+
+    def visit(module: str, trail: tuple[str, ...]) -> None:
+        assert module not in trail, f"a cycle: {' -> '.join((*trail, module))}"
+        if module not in done:
+            for name in graph[module]:
+                visit(name, (*trail, module))
+            done.add(module)
+
+    for module in graph:
+        visit(module, ())
+
+
+def test_the_simulator_knows_none_of_its_checks() -> None:
+    """An embedder can read it alone: see hraft/simulation/__init__.py."""
+    alone = {f"simulation.{name}" for name in ("process", "disk", "network", "shape", "trace", "node", "world")}
+    imported = {name.removeprefix("hraft.") for module in alone for name in _imports(MODULES[module])}
+    assert set() == {name for name in imported if name.startswith("simulation.")} - alone
+
+
+def test_the_table_has_no_cycles() -> None:
+    """Every layer may import only what stands above it in the table."""
+    seen: list[str] = []
+    for layer, below in MAY_IMPORT.items():
+        assert [] == [name for name in below if name.split(".")[0] not in seen], layer
+        seen.append(layer)
+    assert sorted({module.split(".")[0] for module in MODULES}) == sorted(MAY_IMPORT)
+
+
+def test_the_architecture_page_shows_the_layers() -> None:
+    """docs/architecture.md is read first: it lists every layer, in the order of the table."""
+    page = (ROOT / "docs" / "architecture.md").read_text("utf-8").split("## Layers")[1].split("\n## ")[0]
+    shown = [line.split("`")[1].strip("/").removesuffix(".py") for line in page.splitlines() if line.startswith("| `")]
+    assert [layer for layer in MAY_IMPORT if not layer.startswith("__")] == shown

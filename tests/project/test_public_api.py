@@ -1,0 +1,207 @@
+"""The public API: what `from hraft import ...` offers, and the names of the previews, which still work."""
+
+from __future__ import annotations
+
+import builtins
+import inspect
+import re
+import subprocess
+import sys
+import warnings
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+from unittest.mock import create_autospec
+
+import pytest
+
+import hraft
+import hraft.testing
+from tests.support.paths import ROOT
+
+DOCS = ROOT / "docs"
+#: All public names with their members and arguments.
+PINNED = Path(__file__).with_name("public_api.txt")
+#: Classes that programs create objects of. They get the others from calls.
+CONSTRUCTED = {
+    *("AsyncioClient", "BlockingClient", "TwistedClient", "HraftService", "Cluster", "Faults", "NodeProcess"),
+    *("Compare", "Delete", "Get", "Put", "Txn", "SnapshotPolicy", "Timing"),
+}
+
+
+@pytest.mark.parametrize("name", hraft.__all__)
+def test_every_public_name_can_be_imported(name: str) -> None:
+    """The name leads to the class or function of that name."""
+    assert getattr(hraft, name).__name__ == name
+    assert name in dir(hraft)
+
+
+def test_unknown_names_are_attribute_errors() -> None:
+    """As for any module, so that `hasattr` and imports of submodules work."""
+    with pytest.raises(AttributeError, match="has no attribute 'nonesuch'"):
+        hraft.nonesuch  # noqa: B018
+    with pytest.raises(ModuleNotFoundError, match=r"hraft\.nonesuch"):
+        __import__("hraft.nonesuch")
+
+
+def test_importing_the_package_is_cheap() -> None:
+    """Neither Twisted nor any other library is loaded before a name is used."""
+    script = "import sys, hraft; print([name for name in ('twisted', 'msgspec', 'hraft.errors') if name in sys.modules])"
+    assert "[]\n" == subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout
+
+
+def test_the_reference_lists_every_public_name() -> None:
+    """docs/reference.md documents each name once, and nothing that is private."""
+    names, _, results = (DOCS / "reference.md").read_text("utf-8").partition("## Results")
+    cells = re.findall(r"^\|.*\| (.*) \|$", names, re.MULTILINE) + re.findall(r"^\| (\S+) \|", results, re.MULTILINE)
+    assert sorted(hraft.__all__) == sorted(re.findall(r"`(\w+)`", " ".join(cells)))
+
+
+def test_the_reference_has_the_fields_of_results() -> None:
+    """Each row names all fields and properties of its class, and no others."""
+    rows = re.findall(r"^\| `(\w+)` \| ([^;|]*)", (DOCS / "reference.md").read_text("utf-8"), re.MULTILINE)
+    assert len(rows) > 15
+    for name, cell in rows:
+        kind = getattr(hraft, name)
+        properties = [key for key in dir(kind) if isinstance(getattr(kind, key), property)]
+        assert [*kind.__struct_fields__, *properties] == re.findall(r"`(\w+)`", cell), name
+
+
+def test_examples_use_only_the_public_api() -> None:
+    """What users copy keeps working when private modules move."""
+    for page in (*DOCS.glob("*.md"), ROOT / "README.md"):
+        for example in re.findall(r"```python\n(.*?)```", page.read_text("utf-8"), re.DOTALL):
+            modules = set(re.findall(r"^\s*(?:from|import) (hraft[\w.]*)", example, re.MULTILINE))
+            assert modules <= {"hraft", "hraft.testing"}, page.name
+
+
+# --- the surface ------------------------------------------------------------------------------------
+
+
+def public_members(kind: type) -> Iterator[tuple[str, Any]]:
+    """Return the public members of a class that hraft defines, without the old names."""
+    classes = [each for each in kind.__mro__ if each.__module__.startswith("hraft")]
+    names = {name for each in classes for name in (*each.__dict__, *getattr(each, "__annotations__", {}))}
+    for name in sorted(names):
+        found = [each.__dict__[name] for each in kind.__mro__ if name in each.__dict__]
+        if not name.startswith("_") and not (found and getattr(found[0], "__module__", "") == "hraft.old_names"):
+            yield name, found[0] if found else None
+
+
+def with_arguments(name: str, function: Any) -> str:
+    """Return a name with its arguments. Defaults are shown as `=`: a changed default is no other name."""
+    if isinstance(function, classmethod | staticmethod):
+        function = function.__func__
+    if not inspect.isroutine(function) and not inspect.isclass(function):
+        return name
+    parameters = [each for each in inspect.signature(function).parameters.values() if each.name not in ("self", "cls")]
+    return f"{name}({', '.join(each.name if each.default is each.empty else f'{each.name}=' for each in parameters)})"
+
+
+def surface() -> Iterator[str]:
+    """Return a line for each public name and each of its members."""
+    for module in (hraft, hraft.testing):
+        for name in module.__all__:
+            value = getattr(module, name)
+            value = getattr(value, "_fixture_function", value)
+            path = f"{module.__name__}.{name}"
+            yield with_arguments(path, value) if inspect.isfunction(value) or name in CONSTRUCTED else path
+            if inspect.isclass(value):
+                yield from (with_arguments(f"{path}.{member}", found) for member, found in public_members(value))
+
+
+def test_the_public_surface() -> None:
+    """A name that programs may use never disappears by accident, and a new one is a decision.
+
+    After adding a name, run `python -m tests.project.test_public_api`.
+    """
+    assert PINNED.read_text("utf-8").splitlines() == list(surface())
+
+
+#: Types of arguments and results that a program gets, but need not name.
+PRIVATE_TYPES = {"Response"}
+#: From the standard library, and Twisted.
+TYPING = {
+    *("Any", "AsyncIterator", "Callable", "Deferred", "Iterable", "Iterator", "Mapping", "NoReturn", "Self", "Sequence"),
+    *("ItemsView", "KeysView", "ValuesView", "AbstractAsyncContextManager", "AbstractContextManager"),
+}
+
+
+def test_programs_can_import_what_they_get() -> None:
+    """The types in the signatures of public classes are public, and so are the errors that their docstrings promise."""
+    missing = set()
+    for name in hraft.__all__:
+        kind = getattr(hraft, name)
+        if name in ("HraftService", "NodeSettings") or not inspect.isclass(kind):
+            continue
+        for member, found in (("", kind), *public_members(kind)):
+            called = found.fget if isinstance(found, property) else getattr(found, "__func__", found)
+            text = inspect.getdoc(called) or "" if inspect.isroutine(called) or inspect.isclass(called) else ""
+            promised = " ".join(re.findall(r"Raises? ((?:[A-Z]\w+(?:, | and | or )?)+)", text))
+            result = str(getattr(called, "__annotations__", {}).get("return", ""))
+            for word in re.findall(r"\b[A-Z][a-z]\w+", f"{promised} {result}"):
+                if not (word in hraft.__all__ or word in PRIVATE_TYPES or word in TYPING or hasattr(builtins, word)):
+                    missing.add(f"{name}.{member}: {word}")
+    assert set() == missing
+
+
+# --- the previews -----------------------------------------------------------------------------------
+
+
+#: Old names with those of today.
+OLD_NAMES = {
+    "hraft.assembly.HraftService": "hraft.HraftService",
+    "hraft.client.BadAnswer": "hraft.BadResponse",
+    "hraft.client.HraftClient": "hraft.TwistedClient",
+    "hraft.client.Lock": "hraft.Lock",
+    "hraft.client.blocking.BlockingClient": "hraft.BlockingClient",
+    "hraft.client.errors.BadAnswer": "hraft.BadResponse",
+    "hraft.credentials.read_credentials": "hraft.read_credentials",
+    "hraft.interfaces.StateMachine": "hraft.StateMachine",
+    "hraft.options.Options": "hraft.parse_options",
+    "hraft.settings.NodeSettings": "hraft.NodeSettings",
+    "hraft.testing.PromiseBroken": "hraft.testing.SafetyViolation",
+}
+
+
+@pytest.mark.filterwarnings("error")
+def test_tools_do_not_see_old_attributes() -> None:
+    """`unittest.mock` and debuggers read all attributes of an object, which would be a warning for each old one."""
+    client = hraft.BlockingClient("http://localhost:1")
+    assert "put" in dir(client)
+    create_autospec(client)
+
+
+def test_old_imports() -> None:
+    """A program for a preview runs, and one warning at each import names what to import today."""
+    imports = [f"from {old.rpartition('.')[0]} import {old.rpartition('.')[2]}" for old in OLD_NAMES]
+    script = "\n".join([*imports, *imports])
+    ended = subprocess.run(
+        [sys.executable, "-W", "always::DeprecationWarning:__main__", "-c", script], capture_output=True, text=True
+    )
+    wanted = [
+        f"<string>:{number}: DeprecationWarning: {old} is an old name: use {today}"
+        for number, (old, today) in enumerate(OLD_NAMES.items(), 1)
+    ]
+    # Python 3.13 also prints each line of the program.
+    assert (0, wanted) == (ended.returncode, [line for line in ended.stderr.splitlines() if line.startswith("<string>")])
+
+
+def test_old_attributes_and_arguments() -> None:
+    """They lead to those of today, and the warning shows the line of the program."""
+    client = hraft.BlockingClient("localhost:1")
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        assert client.keep_alive == client.renew
+        assert client.wrapped is client._wrapped
+        client.watch("a", patience_seconds=5).close()  # type: ignore[call-arg]
+    assert [
+        "BlockingClient.keep_alive is an old name: use renew",
+        "BlockingClient.wrapped is private and can change in any release",
+        "the argument patience_seconds is an old name: use reconnect_timeout_seconds",
+    ] == [str(each.message) for each in caught]
+    assert {__file__} == {each.filename for each in caught}
+
+
+if __name__ == "__main__":
+    PINNED.write_text("".join(f"{line}\n" for line in surface()), "utf-8")

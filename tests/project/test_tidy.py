@@ -1,0 +1,179 @@
+"""Check the house rules: plain names, docstrings on everything public, no sleeps and no chance."""
+
+from __future__ import annotations
+
+import ast
+import re
+from collections.abc import Iterator
+from functools import cache
+from itertools import chain
+from pathlib import Path
+from typing import NamedTuple
+
+from tests.support.paths import ROOT
+
+GLANCE_LINES_COUNT = 8
+BANNED_NAMES = {"manager", "handler", "engine", "utils", "util", "helpers", "helper", "misc", "common", "core"}
+#: A leftover, spelt so that this file does not find itself.
+UNFINISHED = re.compile("TO" + "DO|FIX" + "ME|XX" + "X")
+MACHINE_PATH = re.compile(r"/(home|root|work|Users|usr/local|opt)/|/tmp/(?!\.\.\.)")
+REAL_PROCESSES = ("tests/slow/process", "tests/release/integrations", "tests/support/processes.py")
+#: Calls that block the reactor or make a run unrepeatable, and the folders that may use them.
+BANNED_CALLS = {
+    "time.sleep": (*REAL_PROCESSES, "tests/release/chaos"),
+    "time.time": REAL_PROCESSES,
+    "random.random": (),
+    "random.randint": (),
+    "random.choice": ("tests/release/chaos", "tests/release/fuzz"),
+    "random.uniform": (),
+    "random.shuffle": (),
+    "random.randrange": ("tests/release/chaos", "tests/release/fuzz"),
+}
+
+
+class Source(NamedTuple):
+    """A Python file: its path in the project, its text, its syntax tree and all nodes of the tree."""
+
+    path: str
+    text: str
+    tree: ast.Module
+    nodes: list[ast.AST]
+
+
+@cache
+def _sources_in(folder: str) -> list[Source]:
+    found = []
+    for path in sorted((ROOT / folder).rglob("*.py")):
+        text = path.read_text("utf-8")
+        tree = ast.parse(text)
+        found.append(Source(path.relative_to(ROOT).as_posix(), text, tree, list(ast.walk(tree))))
+    return found
+
+
+def sources(*folders: str) -> Iterator[Source]:
+    """Return every Python file below the folders. Each file is parsed once, which takes most of the time of these tests."""
+    return chain.from_iterable(map(_sources_in, folders))
+
+
+def undocumented(tree: ast.Module) -> Iterator[str]:
+    """Return the modules, public classes and public functions without a docstring.
+
+    Exceptions are short functions, overrides of Twisted's methods (camelCase), implementations of a Protocol, and
+    `on_<message>`, whose message class is documented.
+    """
+    if ast.get_docstring(tree) is None and tree.body:
+        yield "the module"
+    for scope in [tree, *(node for node in tree.body if isinstance(node, ast.ClassDef))]:
+        for node in scope.body:
+            if not isinstance(node, ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef) or node.name.startswith("_"):
+                continue
+            if ast.get_docstring(node) is None and not _says_all(node):
+                yield node.name
+
+
+def _says_all(node: ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef) -> bool:
+    if isinstance(node, ast.ClassDef):
+        return _is_plain_record(node)
+    is_short = (node.end_lineno or 0) - node.lineno < GLANCE_LINES_COUNT
+    return is_short or node.name != node.name.lower() or node.name.startswith("on_") or node.name in promised_methods()
+
+
+@cache
+def promised_methods() -> frozenset[str]:
+    """Return all methods of Protocols and of `Observer` in hraft, whose docstrings apply to the implementations."""
+    classes = [node for source in sources("hraft") for node in source.nodes if isinstance(node, ast.ClassDef)]
+    protocols = [node for node in classes if "Protocol" in map(ast.unparse, node.bases) or node.name == "Observer"]
+    return frozenset(
+        part.name for node in protocols for part in node.body if isinstance(part, ast.FunctionDef | ast.AsyncFunctionDef)
+    )
+
+
+def _is_plain_record(node: ast.AST) -> bool:
+    """Return whether a class is a dataclass without methods, or an error without a body."""
+    return isinstance(node, ast.ClassDef) and all(isinstance(part, ast.AnnAssign | ast.Pass) for part in node.body)
+
+
+def test_public_names_have_docstrings() -> None:
+    """Modules, public classes and public functions state their purpose."""
+    assert [] == [f"{source.path}: {name}" for source in sources("hraft", "docs") for name in undocumented(source.tree)]
+
+
+def test_no_meaningless_names() -> None:
+    """A file or class called a manager of something could be anything."""
+    wrong = []
+    for source in sources("hraft", "tests"):
+        names = [Path(source.path).stem, *(node.name for node in source.nodes if isinstance(node, ast.ClassDef))]
+        for name in names:
+            words = re.findall(r"[A-Z]?[a-z]+", name)
+            wrong += [f"{source.path}: {name}" for word in words if word.lower() in BANNED_NAMES]
+    assert [] == wrong
+
+
+def test_no_comments_about_unfinished_work() -> None:
+    """Unfinished work belongs in an issue."""
+    assert [] == [source.path for source in sources("hraft", "tests", "twisted") if UNFINISHED.search(source.text)]
+
+
+def test_no_machine_paths() -> None:
+    """The code must not depend on the directories of one machine."""
+    assert [] == [
+        f"{source.path}: {match.group()}"
+        for source in sources("hraft", "docs", "twisted")
+        for match in MACHINE_PATH.finditer(source.text)
+    ]
+
+
+def test_no_sleep_randomness_or_wall_clock() -> None:
+    """A sleep would block the reactor; time and random numbers are passed as arguments, so that tests repeat."""
+    wrong = []
+    for source in sources("hraft", "tests", "twisted"):
+        # An argument called `random` is a seeded generator.
+        arguments = {node.arg for node in source.nodes if isinstance(node, ast.arg)}
+        for node in source.nodes:
+            match node:
+                case ast.Call(func=ast.Attribute(value=ast.Name(id=module), attr=function)) if module not in arguments:
+                    name = f"{module}.{function}"
+                    if name in BANNED_CALLS and not source.path.startswith(BANNED_CALLS[name]):
+                        wrong.append(f"{source.path}:{node.lineno} calls {name}")
+    assert [] == wrong
+
+
+def test_no_print() -> None:
+    """A node writes to its log; only scripts print."""
+    assert [] == [
+        f"{source.path}:{node.lineno}"
+        for source in sources("hraft", "twisted")
+        for node in source.nodes
+        if isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id == "print"
+    ]
+
+
+@cache
+def anchors(page: Path) -> set[str]:
+    """Return the anchors of the headings of a page."""
+    titles = re.findall(r"^#+ (.+)$", page.read_text("utf-8"), re.MULTILINE)
+    return {re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-") for title in titles}
+
+
+def links(path: Path) -> Iterator[tuple[Path, str]]:
+    """Return the files and anchors that a page links to, or that a program names."""
+    text = path.read_text("utf-8")
+    if path.suffix == ".md":
+        found, folder = re.findall(r"\]\((?!\w+:)([^)#\s]*)#?([^)\s]*)\)", text), path.parent
+    else:
+        found, folder = re.findall(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?", text), ROOT
+    for target, anchor in found:
+        yield (folder / target if target else path), anchor
+
+
+def test_links_lead_to_headings() -> None:
+    """Those in README.md and docs/, and those in messages and comments of programs."""
+    pages = chain(ROOT.glob("*.md"), (ROOT / "docs").glob("*.md"))
+    programs = chain.from_iterable((ROOT / folder).rglob("*.[py]*") for folder in ("hraft", "tests", "benchmarks", "docs"))
+    dead = [
+        f"{path.relative_to(ROOT)}: {target.name}#{anchor}"
+        for path in chain(pages, (path for path in programs if path.suffix in {".py", ".yml"}))
+        for target, anchor in links(path)
+        if not target.exists() or (anchor and anchor not in anchors(target))
+    ]
+    assert [] == dead

@@ -1,0 +1,333 @@
+"""The manifest and the commands of docs/kubernetes.md, with played pods and with a real API server."""
+
+from __future__ import annotations
+
+import http.client
+import itertools
+import json
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+import threading
+from contextlib import ExitStack, closing, suppress
+from copy import deepcopy
+
+import pytest
+import yaml
+
+from hraft.feature_level import FEATURE_LEVEL
+from tests.release.integrations.pods import SOURCE, Kubernetes, missing
+from tests.releases import unpack_source
+from tests.support.paths import ROOT
+from tests.support.ports import free_ports
+from tests.support.processes import PATIENCE_SECONDS, wait_until
+from tests.support.requirements import require
+
+PAGE = ROOT / "docs" / "kubernetes.md"
+IMAGE = "registry.example/hraft"
+
+
+def commands(title):
+    """Return the commands in a section of the page."""
+    [section] = [part for part in PAGE.read_text("utf-8").split("\n## ") if part.startswith(f"{title}\n")]
+    return re.findall(r"^    (\S.*)$", re.sub(r"\\\n +", "", section), re.MULTILINE)
+
+
+def shell(line, directory, **variables):
+    """Run a line in which `hraft` is the tested one, and return its output."""
+    script = f'umask 077; hraft() {{ {shlex.quote(sys.executable)} -m hraft "$@"; }}; {line}'
+    environment = {**os.environ, "PYTHONPATH": str(SOURCE), **variables}
+    done = subprocess.run(
+        ["bash", "-c", script], cwd=directory, env=environment, capture_output=True, text=True, timeout=2 * PATIENCE_SECONDS
+    )
+    assert 0 == done.returncode, (line, done.stdout, done.stderr)
+    return done.stdout
+
+
+# --- played pods ------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def kubernetes(tmp_path):
+    reason = missing()
+    require("namespaces", reason is None, reason)
+    with closing(Kubernetes(tmp_path)) as made:
+        for tag in (1, 2):
+            made.add_image(f"{IMAGE}:{tag}", SOURCE)
+        yield made
+    logs = {path.name: path.read_text("utf-8") for path in sorted(tmp_path.glob("*.log"), key=os.path.getmtime)}
+    sys.stdout.writelines(f"--- {name}\n{log[-3000:]}" for name, log in logs.items())  # Shown after a failure.
+    assert [] == [name for name, log in logs.items() if "Traceback" in log]
+
+
+def follow(kubernetes, *lines):
+    """Carry out commands of the page, and return the output of the last one."""
+    output = ""
+    for line in lines:
+        if match := re.fullmatch(r"kubectl -n prod exec (?:-i )?(\S+) -- ([^<>]+)(.*)", line):
+            pod, words, redirection = match.groups()
+            output = shell(f"{shlex.join(kubernetes.pods[pod].command(shlex.split(words)))} {redirection}", kubernetes.folder)
+        elif line.startswith("kubectl "):
+            kubernetes.kubectl(shlex.split(line)[1:], kubernetes.folder)
+        else:
+            output = shell(line, kubernetes.folder)
+    return output
+
+
+def manifest(kubernetes):
+    return list(yaml.safe_load_all((kubernetes.folder / "hraft.yaml").read_text("utf-8")))
+
+
+class Clients:
+    """One client writes through each ready pod in turn. Another holds a lock through the Service, and a third waits for it."""
+
+    def __init__(self, kubernetes):
+        self._kubernetes = kubernetes
+        self._headers = {"Authorization": "Bearer " + (kubernetes.folder / "admin.token").read_text().strip()}
+        self._thread = threading.Thread(target=self._write, daemon=True)
+        self._is_over = threading.Event()
+        #: While a test holds this, nothing is written.
+        self.pause = threading.Lock()
+        self.acknowledged = []
+        #: Those that ready pods have reported.
+        self.cluster_ids = set()
+
+    def __enter__(self):
+        self._start_contender("holder")
+        wait_until(lambda: self._holders() == ["holder"], "the lock is held")
+        self._start_contender("rival")
+        wait_until(lambda: "the lock" in self._kubernetes.pods["rival"].log(), "the rival has asked for the lock")
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_):
+        self._is_over.set()
+        self._thread.join()
+
+    def _start_contender(self, name):
+        spec = deepcopy(manifest(self._kubernetes)[-1]["spec"]["template"]["spec"])
+        [container] = spec["containers"]
+        spec["volumes"].append({"name": "data", "emptyDir": {}})
+        container["command"] = ["hraft", "--endpoints", "https://hraft.prod.svc:11000", "--timeout", "300"]
+        container["args"] = ["lock", "--ttl", "300", "job", "--", "sh", "-c", "echo has the lock; exec sleep infinity"]
+        del container["startupProbe"], container["readinessProbe"]
+        self._kubernetes.create(name, spec)
+
+    def _holders(self):
+        pods = self._kubernetes.pods
+        return [name for name in ("holder", "rival") if name in pods and "has the lock" in pods[name].log()]
+
+    def ask(self, pod, method, path, seconds=PATIENCE_SECONDS):
+        """Send a request as the admin, and return the JSON of the response. Raises HTTPException unless it succeeds."""
+        with closing(pod.connect(11000, seconds)) as connection:
+            connection.request(method, path, b"x" if method == "PUT" else None, self._headers)
+            response = connection.getresponse()
+            if response.status != 200:
+                raise http.client.HTTPException(pod.name, response.status, response.read())
+            return json.load(response)
+
+    def _write(self):
+        for number in itertools.count():
+            if self._is_over.wait(0.05):
+                return
+            if ready := [pod for pod in self._kubernetes.nodes() if pod.is_ready]:
+                pod = ready[number % len(ready)]
+                with self.pause, suppress(OSError, http.client.HTTPException):
+                    self.cluster_ids.add(self.ask(pod, "GET", "/v1/cluster", 2)["cluster_id"])
+                    self.ask(pod, "PUT", f"/v1/kv/written/{number}", 2)
+                    self.acknowledged.append((f"written/{number}", pod))
+
+    def check(self, voters_count=3):
+        """Wait until all pods are voters and take writes. They must be one cluster, with all writes and one holder."""
+        self._kubernetes.wait_until_ready()
+        nodes, count = self._kubernetes.nodes(), len(self.acknowledged)
+        assert voters_count == len(nodes)
+        wait_until(lambda: {pod for _, pod in self.acknowledged[count:]} == set(nodes), "each pod takes writes")
+        wait_until(
+            lambda: [True] * voters_count == [each["voter"] for each in self.ask(nodes[0], "GET", "/v1/cluster")["members"]],
+            f"there are {voters_count} voters",
+        )
+        written = {key for key, _ in self.acknowledged.copy()}
+        for pod in nodes:
+            assert set() == written - {kv["key"] for kv in self.ask(pod, "GET", "/v1/kv?prefix=written/&limit=10000")["kvs"]}
+            assert pod.passes("livenessProbe")
+        assert 1 == len(self.cluster_ids)
+        assert ["holder"] == self._holders()
+
+    def hand_over(self):
+        """Show that both contenders have worked all the time: the lock passes from one to the other."""
+        assert set() == {"holder", "rival"} & set(self._kubernetes.restarts)
+        self._kubernetes.delete("holder")
+        wait_until(lambda: self._holders() == ["rival"], "the rival has the lock")
+
+
+def start_in_order(kubernetes, *names):
+    """Follow the first section. Each pod gets its machine after the one before has begun to wait."""
+    *starting, status = commands("Starting")
+    kubernetes.pending = set(names)
+    follow(kubernetes, *starting)
+    for name in names:
+        assert not any(pod.is_ready for pod in kubernetes.nodes())
+        kubernetes.pending.remove(name)
+        kubernetes.reconcile()
+        wait_until(lambda name=name: kubernetes.pods[name].passes("livenessProbe"), f"{name} is alive")
+    kubernetes.wait_until_ready()
+    output = follow(kubernetes, status)
+    assert all(name in output for name in names), output
+
+
+def test_life_cycle(kubernetes):
+    """One command line is right on every day: there is never a second cluster, a second holder, or a lost write."""
+    start_in_order(kubernetes, "hraft-2", "hraft-1", "hraft-0")
+    with Clients(kubernetes) as clients:
+        clients.check()
+
+        follow(kubernetes, "kubectl delete pod hraft-0 hraft-1 hraft-2")  # All addresses change.
+        clients.check()
+
+        before = kubernetes.nodes()
+        follow(kubernetes, *commands("An upgrade"))
+        assert set() == set(before) & set(kubernetes.nodes())
+        clients.check()
+        assert [] == kubernetes.restarts
+
+        for lost, other in (("hraft-0", "hraft-1"), ("hraft-1", "hraft-2"), ("hraft-2", "hraft-0")):
+            *lose, replace = (line.replace("hraft-0", lost) for line in commands("A lost volume"))
+            follow(kubernetes, *lose)
+            empty = kubernetes.pods[lost]
+            wait_until(lambda empty=empty: empty.name in kubernetes.restarts or empty.is_ready, "the empty pod has decided")
+            assert not empty.is_ready
+            assert "members replace" in empty.log()
+            follow(kubernetes, replace.replace("exec hraft-1", f"exec {other}"))
+            clients.check()
+
+        follow(kubernetes, commands("An upgrade")[0].replace(" > ", " --replicas 5 > "), "kubectl apply -f hraft.yaml")
+        clients.check(5)
+        follow(kubernetes, *commands("Fewer nodes"), commands("An upgrade")[0])
+        clients.check()
+
+        old_ids = clients.cluster_ids
+        backup, stop, *restore = commands("A restore")
+        with clients.pause:  # A restore loses what is written after the backup.
+            follow(kubernetes, backup, stop)
+            clients.cluster_ids = set()
+        follow(kubernetes, *restore)
+        clients.check()
+        assert old_ids != clients.cluster_ids
+        clients.hand_over()
+
+
+def for_release_2(objects):
+    """Return the manifest as users of hraft 0.2 had to write it."""
+    objects = deepcopy(objects)
+    [container] = objects[-1]["spec"]["template"]["spec"]["containers"]
+    [host] = [word.removeprefix("--advertise=") for word in container["args"] if word.startswith("--advertise=")]
+    kept = [word for word in container["args"] if not word.startswith(("--advertise", "--quota-mib", "--join-auth"))]
+    addresses = ["--haddr=:11000", "--raddr=:12000", f"--haddr-adv={host}:11000", f"--raddr-adv={host}:12000"]
+    # That release rejects a secret that the group can read.
+    script = 'install -m 600 "$HRAFT_TOKEN_FILE" /tmp/token && exec twist hraft --join-auth /tmp/token "$@"'
+    container.update(image=f"{IMAGE}:0.2", command=["sh", "-c", script, "sh"], args=addresses + kept)
+    container["readinessProbe"]["httpGet"]["path"] = "/readyz"
+    return objects
+
+
+def test_upgrade_from_release_2(kubernetes, tmp_path):
+    """The manifest takes over the volumes of a running cluster, pod by pod."""
+    kubernetes.add_image(f"{IMAGE}:0.2", unpack_source("0.2.0", tmp_path / "release"))
+    follow(kubernetes, *commands("Starting")[:-2])
+    kubernetes.apply(for_release_2(manifest(kubernetes)))
+    kubernetes.wait_until_ready()
+    with Clients(kubernetes) as clients:
+        clients.check()
+
+        def levels():
+            return {clients.ask(pod, "GET", "/status")["feature_level"] for pod in kubernetes.nodes()}
+
+        assert max(levels()) < FEATURE_LEVEL
+        follow(kubernetes, *commands("An upgrade"))
+        clients.check()
+        wait_until(lambda: levels() == {FEATURE_LEVEL}, "the feature level is raised")
+        clients.hand_over()
+    assert [] == kubernetes.restarts
+
+
+# --- a real API server ------------------------------------------------------------------------------
+
+PROGRAMS = ("kube-apiserver", "kube-controller-manager", "kubectl", "openssl")
+
+
+@pytest.fixture
+def run(cluster, tmp_path):
+    """A function that runs a command line against an API server and its controllers, which store their data in hraft."""
+    require("kubernetes", all(map(shutil.which, PROGRAMS)), "install openssl, and kubernetes-server and -client of conda-forge")
+    [store], [port] = cluster.start(1), free_ports(1)
+
+    def run(line):
+        strict = 'kubectl() { command kubectl --warnings-as-errors "$@"; }'
+        return shell(f"{strict}; {line}", tmp_path, KUBECONFIG=str(tmp_path / "config"), KUBECACHEDIR=str(tmp_path / "cache"))
+
+    run(
+        "openssl genrsa -out accounts.key 2048 && echo token,admin,1,system:masters > tokens"
+        f" && kubectl config set-cluster test --server https://127.0.0.1:{port} --insecure-skip-tls-verify"
+        " && kubectl config set-credentials test --token token"
+        " && kubectl config set-context test --cluster test --user test && kubectl config use-context test"
+    )
+    with ExitStack() as stack:
+
+        def start(line):
+            log = stack.enter_context((tmp_path / f"{line.split()[0]}.log").open("wb"))
+            process = stack.enter_context(subprocess.Popen(line.split(), cwd=tmp_path, stdout=log, stderr=log))
+            stack.callback(process.kill)
+
+        start(
+            f"kube-apiserver --etcd-servers http://{store.http_address} --cert-dir api --secure-port {port}"
+            " --bind-address 127.0.0.1 --advertise-address 127.0.0.1 --endpoint-reconciler-type none"
+            " --service-account-key-file accounts.key --service-account-signing-key-file accounts.key"
+            " --service-account-issuer https://localhost --token-auth-file tokens --service-cluster-ip-range 10.0.0.0/24"
+        )
+        wait_until(lambda: run("kubectl get --raw /readyz || sleep 0.5") == "ok", "the API server is ready")
+        start(
+            "kube-controller-manager --kubeconfig config --leader-elect=false --secure-port 0"
+            " --controllers statefulset,serviceaccount,pvc-protection,disruption"
+        )
+        yield run
+
+
+def test_a_real_api_server(run):
+    """It validates each field, and admits the pods only if they are restricted. Without machines, they stay pending."""
+    run("kubectl create namespace prod && kubectl label namespace prod pod-security.kubernetes.io/{enforce,warn}=restricted")
+
+    def follow_section(title, stop=None):
+        for line in commands(title)[:stop]:
+            if not re.match("kubectl -n prod (exec|wait) ", line):
+                run(line.replace("kubectl apply", "kubectl apply --validate=strict"))
+
+    def wait_for(count, *more):
+        pods = [f"pod/hraft-{number}" for number in range(count)]
+        expected = {*pods, *(f"persistentvolumeclaim/data-hraft-{number}" for number in range(count)), *more}
+        wait_until(lambda: expected == set(run("kubectl -n prod get pods,pvc -o name").split()), f"there are {expected}")
+
+    follow_section("Starting")
+    wait_for(3)
+    assert "violates PodSecurity" in run("! kubectl -n prod run unrestricted --image none 2>&1")
+    run("kubectl -n prod wait pdb/hraft --for jsonpath={.status.expectedPods}=3 --timeout 60s")
+    run("kubectl -n prod scale statefulset hraft --replicas 5")
+    wait_for(5)
+    follow_section("Fewer nodes")
+    wait_for(3)
+    volume = "kubectl -n prod get pvc data-hraft-0 --ignore-not-found -o jsonpath={.metadata.uid}"
+    lost = run(volume)
+    follow_section("A lost volume")
+    wait_until(lambda: run(volume) not in ("", lost), "the pod has a new volume")
+    wait_for(3)
+    follow_section("A restore", -2)
+    wait_for(0, "pod/hraft-restore", "persistentvolumeclaim/data-hraft-0")
+    restored = run(volume)
+    for line in commands("A restore")[-2:]:
+        run(line)
+    wait_for(3)
+    assert restored == run(volume)
+    follow_section("An upgrade")

@@ -1,0 +1,212 @@
+"""docs/patroni.md, with real PostgreSQL servers: an unmodified Patroni takes hraft for etcd.
+
+Needs `patroni` on the PATH and PostgreSQL. PostgreSQL refuses to run as root, so root runs both as the user `postgres`.
+"""
+
+from __future__ import annotations
+
+import http.client
+import json
+import os
+import pwd
+import re
+import shutil
+import signal
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.paths import ROOT
+from tests.support.ports import free_ports
+from tests.support.processes import ProcessCluster, wait_until
+from tests.support.requirements import needs
+
+PAGE = ROOT / "docs" / "patroni.md"
+PROGRAMS = max(Path("/usr/lib/postgresql").glob("*/bin"), key=lambda path: int(path.parent.name), default=None)
+PATRONI = shutil.which("patroni")
+USER = "postgres" if os.geteuid() == 0 else None
+PATIENCE_SECONDS = 240.0
+
+pytestmark = [
+    needs("patroni", PATRONI and PROGRAMS, "install Patroni and PostgreSQL"),
+    pytest.mark.timeout(900),
+]
+
+
+class Server:
+    """A PostgreSQL server with its Patroni."""
+
+    def __init__(self, folder: Path, number: int, ports: list[int], hosts: str) -> None:
+        self.name = f"pg{number}"
+        self.rest_port, self.port = ports
+        self._folder = folder
+        [text] = re.findall(r"```yaml\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)
+        data = folder / self.name
+        replaced = {
+            "name: pg1": f"name: {self.name}",
+            "10.0.0.1:11000, 10.0.0.2:11000, 10.0.0.3:11000": hosts,
+            "10.0.0.1:8008": f"127.0.0.1:{self.rest_port}",
+            "10.0.0.1:5432": f"127.0.0.1:{self.port}",
+            "10.0.0.0/24": "127.0.0.1/32",
+            "/var/lib/postgresql/patroni": str(data),
+            "/usr/lib/postgresql/15/bin": str(PROGRAMS),
+            # Patroni reacts sooner, but has as much patience as in the page.
+            "loop_wait: 10": "loop_wait: 2",
+        }
+        for old, new in replaced.items():
+            assert old in text, old
+            text = text.replace(old, new)
+        self.settings = folder / f"{self.name}.yml"
+        # The socket's usual directory belongs to the distribution's own server.
+        self.settings.write_text(text + f"  parameters: {{unix_socket_directories: {folder}}}\n")
+        self.log_path = folder / f"{self.name}.log"
+        self.process: subprocess.Popen[bytes] | None = None
+
+    def start(self) -> None:
+        """Start Patroni, which starts PostgreSQL."""
+        assert PATRONI is not None
+        with self.log_path.open("ab") as log:
+            self.process = subprocess.Popen(
+                [PATRONI, str(self.settings)],
+                stdout=log,
+                stderr=log,
+                user=USER,
+                cwd=self._folder,
+                env={**os.environ, "HOME": str(self._folder)},
+                start_new_session=True,
+            )
+
+    def kill(self) -> None:
+        """Kill Patroni and PostgreSQL as a power failure would: with SIGKILL, at once."""
+        if self.process is None:
+            return
+        postmaster = self._folder / self.name / "postmaster.pid"
+        pids = [int(postmaster.read_text().partition("\n")[0])] if postmaster.exists() else []
+        for pid in (self.process.pid, *pids):
+            try:
+                os.killpg(pid, signal.SIGKILL)
+            except ProcessLookupError:
+                continue
+        self.process.wait()
+        self.process = None
+
+    def ask(self, method: str, path: str, body: Any = None) -> Any:
+        """Send a request to Patroni's REST API. Returns None without an answer."""
+        connection = http.client.HTTPConnection("127.0.0.1", self.rest_port, timeout=60)
+        try:
+            connection.request(method, path, None if body is None else json.dumps(body))
+            response = connection.getresponse()
+            text = response.read().decode()
+            return json.loads(text) if "json" in response.getheader("Content-Type", "") else text
+        except (OSError, http.client.HTTPException):
+            return None
+        finally:
+            connection.close()
+
+    def sql(self, statement: str) -> str | None:
+        """Execute a statement, and return its output, or None if it fails."""
+        target = f"host=127.0.0.1 port={self.port} user=postgres password=change-me dbname=postgres connect_timeout=5"
+        done = subprocess.run(["psql", "-XAtqc", statement, target], capture_output=True, text=True, timeout=60, check=False)
+        return done.stdout.strip() if done.returncode == 0 else None
+
+
+class Servers:
+    """Three servers, as Patroni's REST API shows them."""
+
+    def __init__(self, folder: Path, hosts: str) -> None:
+        ports = free_ports(6)
+        self.all = [Server(folder, number, ports[2 * number - 2 : 2 * number], hosts) for number in (1, 2, 3)]
+
+    def members(self) -> dict[str, tuple[str, str, int]]:
+        """Return the role, state and timeline of each server."""
+        for server in self.all:
+            found = server.ask("GET", "/cluster") if server.process else None
+            if found:
+                return {each["name"]: (each["role"], each["state"], each.get("timeline", 0)) for each in found["members"]}
+        return {}
+
+    def primary(self, unlike: Server | None = None) -> Server:
+        """Wait until one primary accepts writes and both other servers, except killed ones, replicate from it."""
+
+        def ready() -> Server | None:
+            for server in self.all:
+                assert server.process is None or server.process.poll() is None, f"Patroni of {server.name} ended"
+            members = self.members()
+            running = {server.name for server in self.all if server.process}
+            states = sorted(state for name, (role, state, _) in members.items() if name in running and role != "leader")
+            leaders = [name for name, (role, state, _) in members.items() if role == "leader" and state == "running"]
+            if len(leaders) != 1 or states != ["streaming"] * (len(running) - 1):
+                return None
+            found = next(server for server in self.all if server.name == leaders[0])
+            return None if found is unlike or found.sql("SELECT pg_is_in_recovery()") != "f" else found
+
+        found = wait_until(ready, "a primary with its replicas", PATIENCE_SECONDS)
+        assert found is not None
+        return found
+
+
+@pytest.fixture
+def folder() -> Iterator[Path]:
+    """A directory that the user of PostgreSQL can read, unlike those of pytest."""
+    made = Path(tempfile.mkdtemp(prefix="hraft-patroni-"))
+    if USER is not None:
+        shutil.chown(made, USER, pwd.getpwnam(USER).pw_gid)
+    yield made
+    shutil.rmtree(made)
+
+
+@pytest.mark.scenario("C16")
+def test_patroni(cluster: ProcessCluster, folder: Path) -> None:
+    """PostgreSQL survives its primary and the leader of hraft, and loses no row."""
+    nodes = cluster.start(3)
+    servers = Servers(folder, ", ".join(f"127.0.0.1:{node.http_port}" for node in nodes))
+    try:
+        _walk(cluster, servers)
+    except AssertionError as error:
+        logs = "\n".join(f"{server.name}:\n{server.log_path.read_text()[-3000:]}" for server in servers.all)
+        raise AssertionError(f"{error}\n{logs}") from error
+    finally:
+        for server in servers.all:
+            server.kill()
+
+
+def _walk(cluster: ProcessCluster, servers: Servers) -> None:
+    for server in servers.all:
+        server.start()
+    first = servers.primary()
+    assert first.sql("CREATE TABLE numbers (number int)") is not None
+
+    # A switchover loses nothing.
+    assert first.sql("INSERT INTO numbers VALUES (1)") is not None
+    reply = first.ask("POST", "/switchover", {"leader": first.name})
+    assert "Successfully switched over" in reply, reply
+    second = servers.primary(unlike=first)
+    assert second.sql("SELECT number FROM numbers") == "1"
+
+    # PostgreSQL does not notice that the leader of the store is killed: same primary, same timeline, no failed write.
+    before = servers.members()
+    leader = cluster.leader()
+    leader.kill()
+    for number in range(2, 40):
+        assert second.sql(f"INSERT INTO numbers VALUES ({number}); SELECT pg_sleep(0.25)") is not None
+    assert servers.members() == before
+    leader.start().wait_until_started()
+
+    # A new setting reaches all servers through the store.
+    assert second.ask("PATCH", "/config", {"postgresql": {"parameters": {"log_min_duration_statement": 4321}}}) is not None
+    for server in servers.all:
+        wait_until(
+            lambda server=server: server.sql("SHOW log_min_duration_statement") == "4321ms", "the new setting", PATIENCE_SECONDS
+        )  # type: ignore[misc]
+
+    # After the death of the primary, a replica takes over, and the old primary follows it.
+    second.kill()
+    third = servers.primary(unlike=second)
+    assert third.sql("SELECT count(*) FROM numbers") == "39"
+    second.start()
+    assert servers.primary() is third
+    wait_until(lambda: second.sql("SELECT count(*) FROM numbers") == "39", "the old primary has all rows", PATIENCE_SECONDS)

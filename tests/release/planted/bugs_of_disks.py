@@ -1,0 +1,311 @@
+"""What `hraft/storage` promises: the log, the snapshots, the directory. Data only, see `planted_bug`."""
+
+from tests.release.planted.planted_bug import both, bug
+
+_ONE_CLUSTER = "there is one cluster, and each node has its own disk"
+_IDENTITY = "simulated nodes have no node.json"
+_SECOND = "a second protection: "
+_UP_TO_SNAPSHOT = (
+    "            if newest is None:\n                return\n            journal.compact(min(first_index, newest.index + 1))\n"
+)
+
+JOURNAL = (
+    bug(
+        "D1a",
+        "a failed fsync is treated as successful",
+        "storage/files",
+        '        raise StorageFailed(f"{file.path}: fdatasync',
+        '        str(f"{file.path}: fdatasync',
+        ' the data on disk is unknown") from error\n\n\ndef sync_directory',
+        ' the data on disk is unknown")\n\n\ndef sync_directory',
+    ),
+    bug(
+        "D1b",
+        "a failed fsync is repeated",
+        "storage/files",
+        "        file.fdatasync()\n    except OSError as error:\n",
+        "        file.fdatasync()\n    except OSError:\n        file.fdatasync()\n    except ValueError as error:\n",
+    ),
+    bug(
+        "D1c",
+        "a disk is used again after an error",
+        "storage/files",
+        "        if self._reason:\n",
+        "        if False:\n",
+        unseen=_SECOND + "the service stops the node at the first error",
+    ),
+    bug(
+        "D5a",
+        "an incomplete last batch is treated as corruption",
+        "storage/log",
+        "        self.found.torn = TornTail(",
+        "        self._raise_damaged(segment.end, problem)\n        self.found.torn = TornTail(",
+    ),
+    bug("D5b", "an incomplete last batch is not removed", "storage/log", "    if torn is None:\n", "    if True:\n"),
+    bug(
+        "D6",
+        "a last batch with a missing middle part is treated as corruption",
+        "storage/log",
+        "        if other is not None:\n",
+        "        if self._data.count(b'\"batch\":', segment.end):\n",
+    ),
+    bug(
+        "D7a",
+        "corruption is treated as an incomplete last batch",
+        "storage/log",
+        "        if other is not None:\n",
+        "        if False:\n",
+    ),
+    bug(
+        "D7b",
+        "a damaged segment is truncated although later ones exist",
+        "storage/log",
+        "        if not is_last:\n",
+        "        if False:\n",
+    ),
+    bug(
+        "D7c",
+        "batches may have gaps",
+        "storage/log",
+        "        if batch.number != found.last_batch + 1:\n",
+        "        if False:\n",
+        "        if first_batch != found.last_batch + 1:\n",
+        "        found.last_batch = first_batch - 1\n        if False:\n",
+    ),
+    bug(
+        "D8a",
+        "the checksum of a batch is not checked",
+        "storage/log",
+        "header.start(7)])) != checksum:",
+        "header.start(7)])) is None:",
+    ),
+    bug(
+        "D11a",
+        "the directory is not synced after a new segment",
+        "storage/log",
+        "        sync_directory(self._file_system, self._directory)\n        self.close()\n",
+        "        self.close()\n",
+    ),
+    bug(
+        "D11b",
+        "the parent directories are not synced",
+        "storage/storage",
+        "            sync_directory(self._file_system, self._path)\n",
+        "",
+    ),
+    bug(
+        "D13a",
+        "segments are not removed one by one",
+        "storage/log",
+        "            sync_directory(self._file_system, self._directory)\n            del self._segments[0]\n",
+        "            del self._segments[0]\n",
+    ),
+    bug(
+        "D13b",
+        "the first batch after a replaced log is not marked",
+        "storage/log",
+        "hard_state, RESET, entries)",
+        "hard_state, None, entries)",
+    ),
+    bug(
+        "D14a",
+        "a batch is not synced",
+        "storage/log",
+        "        sync(file)\n        segment.end = end\n",
+        "        segment.end = end\n",
+    ),
+    bug(
+        "D14b",
+        "the first batch of a segment is not synced",
+        "storage/log",
+        "        sync(file)\n        sync_directory(self._file_system, self._directory)\n        self.close()\n",
+        "        sync_directory(self._file_system, self._directory)\n        self.close()\n",
+    ),
+    bug(
+        "D18",
+        "a truncation is not saved",
+        "storage/log",
+        "hard_state, truncate_from, entries)\n        if",
+        "hard_state, None, entries)\n        if",
+    ),
+    bug(
+        "E2",
+        "a vote is not saved",
+        "storage/log",
+        'b"null" if hard_state.voted_for is None else',
+        'b"null" if True else',
+    ),
+)
+
+SNAPSHOT_FILES = (
+    bug(
+        "S1a",
+        "a snapshot is not synced before it is renamed",
+        "storage/snapshots",
+        "            sync(file)\n        except OSError as error:\n",
+        "        except OSError as error:\n",
+    ),
+    bug(
+        "S1b",
+        "a received snapshot is not synced",
+        "storage/snapshots",
+        "            sync(self._file)\n            try:\n",
+        "            try:\n",
+    ),
+    bug(
+        "S1c",
+        "a received snapshot is not verified",
+        "storage/snapshots",
+        "            self._verified(temporary, snapshot)\n",
+        "",
+        unseen="simulated connections change no bytes, and the next start verifies the file",
+    ),
+    bug(
+        "S1d",
+        "the directory is not synced after a snapshot was renamed",
+        "storage/snapshots",
+        "            sync_directory(self._file_system, self._directory)\n            self._names",
+        "            self._names",
+    ),
+    bug(
+        "D8b",
+        "the checksum of a snapshot is not checked",
+        "storage/snapshots",
+        '    if b"%08x" % checksum != layout.checksum:\n',
+        "    if False:\n",
+    ),
+    bug(
+        "S2b",
+        "the log on disk is removed before the snapshot exists",
+        "storage/storage",
+        _UP_TO_SNAPSHOT,
+        "            journal.compact(first_index)\n",
+        unseen=_SECOND + "the core removes the log when the snapshot is durable",
+    ),
+    both(
+        "S2c",
+        "the log is removed before the snapshot is durable",
+        bug(
+            "",
+            "",
+            "storage/storage",
+            _UP_TO_SNAPSHOT,
+            "            journal.compact(first_index)\n",
+        ),
+        bug(
+            "",
+            "",
+            "node/state_machine",
+            "        self._is_busy = True\n",
+            "        self._is_busy = True\n        self._written(None, snapshot)\n",
+        ),
+    ),
+    bug(
+        "S3a",
+        "a start keeps a log that does not match the snapshot",
+        "storage/storage",
+        ".term == newest.term:\n",
+        ".term > 0:\n",
+    ),
+    bug(
+        "S3c",
+        "a replaced log is kept if damage hides the difference",
+        "storage/storage",
+        "log.entries[0].term >= newest.term",
+        "True",
+        unseen="only damage to a log after an interrupted installation shows it",
+    ),
+    bug(
+        "D23a",
+        "after a truncation, entries that were skipped while reading are missing",
+        "storage/log",
+        "        found.first_index = min(found.first_index, index)\n",
+        "",
+        unseen="simulated logs fit into memory",
+    ),
+    bug(
+        "S3b",
+        "a start ignores the later term of a snapshot",
+        "storage/storage",
+        " if log.hard_state.term >= newest.term else HardState(newest.term)\n",
+        "\n",
+    ),
+    bug(
+        "S4d",
+        "the log is removed before the snapshot that replaces it exists",
+        "storage/storage",
+        "                self._snapshots.install(save.install.snapshot)\n                if not",
+        "                if not",
+        "                    return\n            journal.append",
+        "                    self._snapshots.install(save.install.snapshot)\n"
+        "                    return\n"
+        "                self._snapshots.install(save.install.snapshot)\n"
+        "            journal.append",
+    ),
+    bug(
+        "S11",
+        "the newest snapshot is removed instead of the oldest one",
+        "storage/snapshots",
+        "self._path(self._names[0]))\n                del self._names[0]\n",
+        "self._path(self._names[-1]))\n                del self._names[-1]\n",
+    ),
+    bug(
+        "S14a",
+        "a snapshot of another cluster is accepted",
+        "storage/snapshots",
+        "    if layout.cluster_id != cluster_id:\n",
+        "    if False:\n",
+        unseen=_ONE_CLUSTER,
+    ),
+)
+
+DIRECTORY = (
+    bug(
+        "D8c",
+        "the checksum of node.json is not checked",
+        "storage/directory",
+        "crc32(data[: identity.start(4)]) != identity[5]",
+        'crc32(data[: identity.start(4)]) == b""',
+        unseen=_IDENTITY,
+    ),
+    bug(
+        "D12",
+        "node.json is not synced before it is renamed",
+        "storage/files",
+        "        write_all(file, 0, data)\n        sync(file)\n",
+        "        write_all(file, 0, data)\n",
+        unseen=_IDENTITY,
+    ),
+    bug(
+        "D11c",
+        "the directory is not synced after node.json was renamed",
+        "storage/files",
+        '{directory}/{name}")\n    sync_directory(file_system, directory)\n',
+        '{directory}/{name}")\n',
+        unseen=_IDENTITY,
+    ),
+    bug(
+        "D21",
+        "files of a newer format are read",
+        "storage/directory",
+        "    if any_identity and int(any_identity[1]) not in FORMATS:\n",
+        "    if False:\n",
+        unseen=_IDENTITY,
+    ),
+    bug(
+        "D22a",
+        "two processes can use the same directory",
+        "storage/directory",
+        "fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)",
+        "int(lock)",
+        unseen=_ONE_CLUSTER,
+    ),
+    bug(
+        "D22b",
+        "a node can use the directory of another one",
+        "storage/directory",
+        "        if node_id not in (None, name):\n",
+        "        if False:\n",
+        unseen=_ONE_CLUSTER,
+    ),
+)

@@ -1,0 +1,146 @@
+"""Search for a planted bug with the unit tests of its package, and with simulated worlds.
+
+Each runs in a separate process that imports the planted copy.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import subprocess
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+
+from tests.release.planted.planted_bug import ROOT
+
+TESTS_TIMEOUT_SECONDS = 600
+#: CPU time after which a world counts as endless.
+WORLD_CPU_SECONDS = 60
+_MEMORY_BYTES = 4 << 30
+
+#: Test directories by package. Errors in storage may also be found by the node tests with real storage.
+TESTS = {
+    "raft": ("raft", "slow/simulation/test_scenarios_reads.py"),
+    "storage": ("storage", "node"),
+    "node": ("node", "slow/simulation/test_scenarios_reads.py"),
+    "peers": ("peers",),
+    "kv": ("kv",),
+    "etcd": ("etcd",),
+    "net": ("net", "peers"),
+    "auth": ("auth",),
+    "web": (
+        "etcd/test_users_without_leader.py",
+        "web/store/test_watch_hub.py",
+        "web/test_permissions.py",
+        "web/test_guard.py",
+        "web/test_guard_hosts.py",
+        "web/test_dashboard.py",
+    ),
+    "http": ("web/test_guard.py", "web/test_guard_hosts.py", "http"),
+    "client": (
+        "client/test_credentials.py",
+        "client/test_retry_unresponsive_nodes.py",
+        "client/test_locks_foreign_keys.py",
+        "cli/test_users.py",
+    ),
+    "server": (
+        "server/test_security.py",
+        "slow/simulation/test_lease_expiry.py",
+        "server/test_bootstrap.py",
+        "server/test_server_service.py",
+        "server/test_worker.py",
+    ),
+    "cli": ("cli/test_recovery.py",),
+}
+#: Tests that name a rule come before those that find many errors without details.
+_LAST = ("test_transcripts.py", "test_node_fuzz.py")
+
+_WORLDS = f"""
+import json, resource, signal, sys, time
+from hraft.simulation.__main__ import run_quietly
+from hraft.simulation.shape import Selection
+
+class NoEnd(Exception):
+    pass
+
+def no_end(*_):
+    raise NoEnd("a world of {WORLD_CPU_SECONDS} s of processor time")
+
+resource.setrlimit(resource.RLIMIT_AS, ({_MEMORY_BYTES}, {_MEMORY_BYTES}))
+signal.signal(signal.SIGPROF, no_end)
+seeds_count, seconds, deadline = int(sys.argv[1]), float(sys.argv[2]), time.monotonic() + float(sys.argv[3])
+seed = 0
+while seed < seeds_count and time.monotonic() < deadline:
+    signal.setitimer(signal.ITIMER_PROF, {WORLD_CPU_SECONDS}, 1)
+    outcome = run_quietly(Selection(seed, seconds))
+    signal.setitimer(signal.ITIMER_PROF, 0)
+    seed += 1
+    if not outcome.passed:
+        lines = outcome.detail.strip().splitlines() or [""]
+        print(json.dumps([seed, outcome.rule, lines[-1 if "Traceback" in lines[0] else 0]]))
+        break
+else:
+    print(json.dumps([seed, "", ""]))
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Worlds:
+    """The number of worlds up to the first failure, and the rule that it reported, if any."""
+
+    count: int
+    rule: str
+    what: str
+
+
+def found_by_simulator(folder: Path, seeds_count: int, seconds: float, limit_seconds: float) -> Worlds:
+    """Run worlds of this number of simulated `seconds`, beginning with seed 0; start none after `limit_seconds`."""
+    timeout_seconds = limit_seconds + 10 * WORLD_CPU_SECONDS
+    arguments = (str(seeds_count), str(seconds), str(limit_seconds))
+    status, output = run_planted(folder, [sys.executable, "-c", _WORLDS, *arguments], timeout_seconds)
+    if status:
+        raise RuntimeError(f"the simulator itself ends with status {status}: {output[-1000:]}")
+    return Worlds(*json.loads(output.splitlines()[-1]))
+
+
+def found_by_tests(folder: Path, area: str) -> str:
+    """Return the name of the first unit test that fails; empty if all pass."""
+    arguments = ["-x", "-q", "-n", "0", "--no-header", "-p", "no:cacheprovider"]
+    arguments += ["-c", str(ROOT / "pyproject.toml"), "--rootdir", str(ROOT)]
+    for part in TESTS[area]:
+        place = ROOT / "tests" / part
+        files = [place] if place.is_file() else sorted(place.glob("test_*.py"), reverse=True)
+        files.sort(key=lambda path: path.name in _LAST)
+        names = [str(path) for path in files]
+        status, output = run_planted(folder, [sys.executable, "-m", "pytest", *arguments, *names], TESTS_TIMEOUT_SECONDS)
+        if status:
+            failed = re.search(r"^(?:FAILED|ERROR|SUBFAILED).*?test_\w+\.py((?:::\w+)+)", output, re.MULTILINE)
+            if not failed:  # Otherwise a pytest that cannot start would find every bug.
+                raise RuntimeError(f"pytest itself ends with status {status}: {output[-1000:]}")
+            return failed.group(1).removesuffix("::runTest").rpartition("::")[2]
+    return ""
+
+
+def run_planted(folder: Path, command: list[str], timeout_seconds: float) -> tuple[int, str]:
+    """Run a command with the planted hraft. Return its status and output."""
+    environment = {
+        **os.environ,
+        "PYTHONPATH": os.pathsep.join([str(folder), str(ROOT)]),
+        "PYTHONDONTWRITEBYTECODE": "1",
+        "HYPOTHESIS_STORAGE_DIRECTORY": str(folder / "hypothesis"),
+    }
+    try:
+        done = subprocess.run(
+            command,
+            cwd=folder,
+            env=environment,
+            text=True,
+            timeout=timeout_seconds,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+        )
+    except subprocess.TimeoutExpired:
+        return 1, f"no end after {timeout_seconds:g} s"
+    return done.returncode, done.stdout.strip()

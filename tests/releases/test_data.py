@@ -1,0 +1,88 @@
+"""Data of earlier releases opens, whole."""
+
+from __future__ import annotations
+
+import json
+from base64 import b64encode
+from typing import Any
+
+import pytest
+from click.testing import CliRunner
+
+from hraft.cli import main
+from tests.releases import RELEASES, ask, contents, unpack_data
+from tests.support.processes import PATIENT, Node, ProcessCluster, wait_until
+
+
+def run(*words: str) -> str:
+    """Run a command of the present version, and return its output."""
+    result = CliRunner().invoke(main, list(words), prog_name="hraft")
+    assert 0 == result.exit_code, (words, result.output, result.exception)
+    return result.stdout
+
+
+def known(expected: Any, found: Any) -> Any:
+    """Return what an earlier release knows of this JSON: later versions may add fields."""
+    if isinstance(expected, dict) and isinstance(found, dict):
+        return {name: known(value, found[name]) for name, value in expected.items() if name in found}
+    if isinstance(expected, list) and isinstance(found, list) and len(expected) == len(found):
+        return list(map(known, expected, found))
+    return found
+
+
+@pytest.mark.scenario("O15")
+@pytest.mark.parametrize("release", RELEASES)
+def test_data_of_a_release(cluster: ProcessCluster, release: str) -> None:
+    """It is whole, also if keys have a lease that has ended, which hraft 0.1.0 writes, but cannot read."""
+    folder = unpack_data(release, cluster.folder / "data")
+    expected = json.loads((folder / "expected.json").read_text("utf-8"))
+    token, killed, ended_lease = expected["token"], expected["killed"], expected["ended_lease"]
+    for kv in ended_lease["kvs"]:
+        kv["lease"] = None
+    for name in ("killed", "removed", "ended_lease"):
+        assert "valid" in run("log", "verify", str(folder / name))
+    run("recover", str(folder / "killed"), str(folder / "recovered"))
+    run("recover", str(folder / "ended_lease"), str(folder / "recovered_ended_lease"))
+    run("restore", str(folder / "backup.jsonl"), str(folder / "restored"))
+    new = {"recovered": killed, "recovered_ended_lease": ended_lease, "restored": expected["backup"]}
+    for name, contained in new.items():
+        lines = run("log", "replay", "--json", str(folder / name)).rstrip("\n").split("\n")
+        assert contained["kvs"] == known(contained["kvs"], list(map(json.loads, lines))), name
+    assert expected["users"] == run("users", "list", str(folder / "users"), "--json").splitlines()
+
+    def start(name: str, node_id: str) -> Node:
+        node = cluster.node("--id", node_id, "--auth", f"file:{folder / 'users'}", *PATIENT)
+        node.directory = folder / name
+        return node.start()
+
+    nodes = start("killed", "a"), start("ended_lease", "c")
+    removed = start("removed", "b")
+    for node, stored in zip(nodes, (killed, ended_lease), strict=True):
+        assert stored == known(stored, contents(node.wait_until_started(), token))
+    for method, path, body, key, reply in expected["once"]:
+        assert reply == known(reply, ask(nodes[0], token, method, path, body, once=key)), path
+    assert killed == known(killed, contents(nodes[0], token))  # Nothing was written again.
+    user, password = expected["password"]
+    basic = {"Authorization": "Basic " + b64encode(f"{user}:{password}".encode()).decode()}
+    assert user == nodes[0].ask("GET", "/v1/user", headers=basic).json()["user"]
+    wait_until(lambda: ask(removed, token, "GET", "/status")[1].get("removed_index"), "the removed member knows it")
+
+
+@pytest.mark.scenario("O15")
+def test_renamed_keys_of_release_2(cluster: ProcessCluster) -> None:
+    """Their leases are gone. The log does what it did, and then the keys lose their lease, with a warning for each."""
+    folder = unpack_data("0.2.0", cluster.folder / "data")
+    expected = json.loads((folder / "expected.json").read_text("utf-8"))
+    stored, names = expected["renamed"], ("in the snapshot", "in the log")
+    for kv in stored["kvs"]:
+        if kv["key"] in names:
+            assert kv["lease"] not in (None, *(lease["id"] for lease in stored["leases"]))
+            kv["lease"] = None
+    assert "valid" in run("log", "verify", str(folder / "renamed"))
+    node = cluster.node("--id", "d", "--auth", f"file:{folder / 'users'}", *PATIENT)
+    node.directory = folder / "renamed"
+    node.start().wait_until_started()
+    for name in names:
+        node.wait_for_log(f"the key b'{name}' had lease")
+    assert stored == known(stored, contents(node, expected["token"]))
+    assert "eve" in str(ask(node, expected["token"], "GET", "/v1/users"))

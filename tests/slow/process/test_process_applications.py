@@ -1,0 +1,191 @@
+"""The FastAPI and the Django application of docs/recipes.md, each with two real workers, through the troubles of a cluster."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from urllib.error import HTTPError, URLError
+from urllib.request import urlopen
+
+import pytest
+
+from tests.support.paths import ROOT
+from tests.support.ports import free_ports
+from tests.support.processes import PATIENCE_SECONDS, ProcessCluster, wait_until
+from tests.support.requirements import needs_library
+
+pytestmark = [needs_library(name) for name in ("fastapi", "uvicorn", "django", "gunicorn")]
+
+PAGE = ROOT / "docs" / "recipes.md"
+FASTAPI, DJANGO = re.findall(r"```python\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)[:2]
+#: Each recipe gets a view of the other kind, and headers that tell the workers apart and have the age of their settings.
+FASTAPI += """
+import os
+
+@app.get("/other")
+def other():
+    return app.state.settings.value
+
+@app.middleware("http")
+async def tell(request, call_next):
+    response = await call_next(request)
+    response.headers.update({"Worker": str(os.getpid()), "Age-Seconds": str(app.state.settings.age_seconds)})
+    return response
+"""
+DJANGO += """
+import os
+
+import django.conf
+from django.core.wsgi import get_wsgi_application
+from django.urls import path
+
+async def other(request):
+    return index(request)
+
+def tell(get_response):
+    def middleware(request):
+        response = get_response(request)
+        if response.status_code == 200:
+            response["Worker"], response["Age-Seconds"] = os.getpid(), settings.age_seconds
+        return response
+    return middleware
+
+urlpatterns = [path("", index), path("other", other)]
+django.conf.settings.configure(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["*"], MIDDLEWARE=[f"{__name__}.tell"], SECRET_KEY="test")
+app = get_wsgi_application()
+"""
+VIEWS = ("/other", "/")
+WORKERS_COUNT = 2
+
+
+class Application:
+    """A server with its workers."""
+
+    def __init__(self, cluster: ProcessCluster, name: str, source: str, *command: str) -> None:
+        (cluster.folder / f"{name}.py").write_text(source)
+        [self.port] = free_ports(1)
+        self.name = name
+        self.log_path = cluster.folder / f"{name}.log"
+        #: The process ids of all workers that have responded.
+        self.workers = set()
+        endpoints = ",".join(f"http://{node.http_address}" for node in cluster.nodes)
+        words = [*(word.format(port=self.port) for word in command), "--workers", str(WORKERS_COUNT), f"{name}:app"]
+        with self.log_path.open("wb") as log:
+            self.process = subprocess.Popen(
+                [sys.executable, "-m", *words],
+                cwd=cluster.folder,
+                env={**cluster.environment, "HRAFT_ENDPOINTS": endpoints, "HOME": str(cluster.folder)},
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+            )
+
+    def get(self, view: str):
+        """Return the status, the body and the headers of a response; no status if the server does not listen."""
+        try:
+            with urlopen(f"http://127.0.0.1:{self.port}{view}", timeout=PATIENCE_SECONDS) as response:
+                return response.status, json.load(response), response.headers
+        except HTTPError as error:
+            with error:
+                return error.code, None, error.headers
+        except (URLError, ConnectionError):
+            return None, None, None
+
+    def wait_for(self, page_size: int, dark: bool, age_seconds: float = 0, other_values: bool = True) -> None:
+        """Wait until each view of each worker has these settings. Without `other_values`, all responses must have them."""
+        expected, seen = (200, {"page_size": page_size, "dark": dark}), set()
+
+        def have_all() -> bool:
+            # At once, because one worker may accept all requests that arrive one after the other.
+            with ThreadPoolExecutor(4) as pool:
+                responses = list(pool.map(self.get, VIEWS * 2))
+            for view, (status, body, headers) in zip(VIEWS * 2, responses, strict=True):
+                assert expected == (status, body) or other_values
+                if expected == (status, body) and float(headers["Age-Seconds"]) >= age_seconds:
+                    seen.add((headers["Worker"], view))
+                    self.workers.add(headers["Worker"])
+            return len(seen) >= WORKERS_COUNT * len(VIEWS)
+
+        wait_until(have_all, f"all views and workers of {self.name} have {expected}")
+
+    def wait_for_log(self, words: str) -> None:
+        """Wait until the log has these words once for each worker."""
+        wait_until(lambda: self.log_path.read_text().count(words) >= WORKERS_COUNT, f"the workers of {self.name} log {words!r}")
+
+
+@pytest.fixture
+def applications(cluster: ProcessCluster) -> Iterator[list[Application]]:
+    """Both applications, and three nodes that are not started. gunicorn forks its workers after the mirror was created."""
+    first = cluster.node()
+    cluster.node(join=[first])
+    cluster.node(join=[first])
+    started = [
+        Application(cluster, "with_fastapi", FASTAPI, "uvicorn", "--port", "{port}", "--no-access-log"),
+        Application(cluster, "with_django", DJANGO, "gunicorn", "--bind", "127.0.0.1:{port}", "--preload"),
+    ]
+    yield started
+    for each in started:
+        with suppress(ProcessLookupError):
+            os.killpg(each.process.pid, signal.SIGKILL)
+        each.process.wait()
+
+
+def hraft(cluster: ProcessCluster, *words: str) -> None:
+    subprocess.run([sys.executable, "-m", "hraft", *words], env=cluster.environment, check=True, timeout=PATIENCE_SECONDS)
+
+
+def test_typed_settings_in_real_workers(cluster: ProcessCluster, applications: list[Application]) -> None:
+    """Started without nodes, the same workers follow a killed leader, a wrong value, an outage and a restore from a backup."""
+    fastapi, django = applications
+    first = cluster.nodes[0]
+
+    def wait_for(*settings, **options) -> None:
+        for each in applications:
+            each.wait_for(*settings, **options)
+
+    fastapi.wait_for_log("no node serves requests: ")
+    assert 503 == wait_until(lambda: django.get("/other")[0], "an async view responds without a node")
+    for node in cluster.nodes:
+        node.start().wait_until_started()
+    wait_for(20, False)
+    cluster.write_all({"web/page_size": " 30 ", "web/unknown": "1"})
+    wait_for(30, False)
+    backup = str(cluster.folder / "backup.jsonl")
+    hraft(cluster, "-e", first.http_address, "backup", backup)
+
+    cluster.leader().kill()
+    cluster.write("web/dark", "on")
+    wait_for(30, True)
+
+    cluster.write_all({"web/page_size": "s3cret", "web/dark": "off"})
+    for each in applications:
+        each.wait_for_log("web/page_size")
+    wait_for(30, True, other_values=False)
+    cluster.write_all({"web/page_size": "40", "web/dark": "yes"})
+    wait_for(40, True)
+
+    cluster.close()
+    wait_for(40, True, age_seconds=1, other_values=False)
+    shutil.rmtree(first.directory)
+    hraft(cluster, "restore", backup, str(first.directory), "--raddr", first.raft_address)
+    first.start()
+    wait_for(30, False)
+    cluster.write("web/page_size", "50")
+    wait_for(50, False)
+
+    for each in applications:
+        each.process.terminate()
+    for each in applications:
+        each.process.wait(PATIENCE_SECONDS)
+        log = each.log_path.read_text()
+        assert WORKERS_COUNT == len(each.workers), log
+        assert "Traceback" not in log
+        assert "s3cret" not in log

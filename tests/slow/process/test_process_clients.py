@@ -1,0 +1,83 @@
+"""The programs of docs/client.md run through a `kill -9` of the leader, and so does that of docs/tutorial.md."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from contextlib import ExitStack
+
+import pytest
+
+from tests.support.client_examples import PROGRAMS, examples
+from tests.support.processes import PATIENCE_SECONDS, ProcessCluster, wait_until
+
+
+@pytest.mark.scenario("C1")
+@pytest.mark.parametrize("program", PROGRAMS, ids=["asyncio", "blocking", "twisted"])
+def test_a_program_survives_its_leader(cluster: ProcessCluster, program: str) -> None:
+    """It finishes without an error, and each write was executed exactly once."""
+    nodes = cluster.start(3)
+    endpoints = ",".join(f"http://{node.http_address}" for node in nodes)
+    environment = {**cluster.environment, "HRAFT_ENDPOINTS": endpoints}
+    running = subprocess.Popen(
+        [sys.executable, "-c", program], env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+    )
+    try:
+        leader = cluster.leader()
+        wait_until(lambda: int(leader.get("counter") or 0) > 20 or running.poll() is not None, "the program counts")
+        leader.kill()
+        output, _ = running.communicate(timeout=2 * PATIENCE_SECONDS)
+    finally:
+        running.kill()
+    assert "counted to 500 in 500 writes\n" == output.partition("\n")[2]
+    assert running.returncode == 0
+
+
+def test_the_program_with_a_watch(cluster: ProcessCluster) -> None:
+    """It prints the lines that the page shows."""
+    node = cluster.node().start().wait_until_started()
+    environment = {**cluster.environment, "HRAFT_ENDPOINTS": f"http://{node.http_address}"}
+    [program] = [example for example in examples("client.md") if "client.watch(" in example]
+    ending = program + '        if event.kind == "delete":\n            break\n'
+    command = [sys.executable, "-c", ending]
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=PATIENCE_SECONDS)
+    assert (done.returncode, done.stdout) == (0, "put b'jobs/1' ready\ndelete b'jobs/1' None\n"), done.stderr
+
+
+@pytest.mark.scenario("C1")
+def test_the_application_of_the_tutorial(cluster: ProcessCluster) -> None:
+    """It survives the leader of the cluster, then its own leader. No number is missing or repeated."""
+    nodes = cluster.start(3)
+    environment = {**cluster.environment, "HRAFT_ENDPOINTS": ",".join(f"http://{node.http_address}" for node in nodes)}
+    cluster.write_all({"config/greeting": "Hi", "config/pause_seconds": "0.01"})
+    [program] = examples("tutorial.md")
+
+    def number() -> int:
+        return int(cluster.leader().get("greetings") or 0)
+
+    def wait_for_more(count: int) -> None:
+        aim = number() + count
+        wait_until(lambda: number() >= aim, "the greetings continue")
+
+    output = []
+    with ExitStack() as copies:
+        for name in ("Ann", "Bob"):
+            command = [sys.executable, "-u", "-c", program, name]
+            copy = subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, text=True)
+            copies.callback(copy.kill)
+            if name == "Ann":
+                wait_for_more(5)
+                ann = copy
+        cluster.leader().kill()
+        wait_for_more(5)
+        ann.kill()
+        output += ann.communicate()[0].splitlines()
+        wait_for_more(5)
+        copy.kill()
+        output += copy.communicate()[0].splitlines()
+    assert {line.partition(" ")[2] for line in output} == {"Hi, says Ann", "Hi, says Bob"}
+    numbers = [int(line.partition(".")[0]) for line in output]
+    # Ann may have been killed between a write and its greeting.
+    missing = set(range(1, numbers[-1] + 1)) - set(numbers)
+    assert len(missing) <= 1
+    assert len(numbers) == len(set(numbers))

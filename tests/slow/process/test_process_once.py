@@ -1,0 +1,147 @@
+"""Jobs that run once, with real nodes: the recipe for cron, the command, and permissions."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import shlex
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime, timedelta, timezone
+
+import pytest
+
+from hraft import AsyncioClient, BlockingClient, Credentials, Forbidden, Unavailable
+from hraft.auth.users import hash_token, line_of
+from hraft.kv.users import Rule, User
+from tests.support.paths import ROOT
+from tests.support.processes import PATIENCE_SECONDS, wait_until
+
+RECIPES = (ROOT / "docs" / "recipes.md").read_text("utf-8")
+
+
+def in_thread(function, *arguments):
+    """The thread of a test may run a reactor."""
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(function, *arguments).result()
+
+
+def start(cluster, *words):
+    endpoints = ",".join(node.http_address for node in cluster.nodes)
+    return subprocess.Popen(
+        [sys.executable, "-m", "hraft", *words],
+        env={**cluster.environment, "HRAFT_ENDPOINTS": endpoints},
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+    )
+
+
+def ended(process):
+    output = process.communicate(timeout=PATIENCE_SECONDS)
+    return process.returncode, *output
+
+
+def waiting_counts(node):
+    return [lock["waiting_count"] for lock in node.ask("GET", "/v1/locks").json()["locks"]]
+
+
+def test_the_recipe_with_30_workers_and_a_killed_leader(cluster):
+    """Each day succeeds once, although the first attempt of each fails, and the workers are not in step."""
+    cluster.start(3)
+    names = {}
+    exec(next(code for code in re.findall(r"```python\n(.*?)```", RECIPES, re.DOTALL) if "run_daily" in code), names)
+    dues = [datetime(2027, 2, 26, 3, tzinfo=timezone.utc) + timedelta(days=number) for number in range(6)]
+    tried, done = set(), []
+
+    async def work(day):
+        if day not in tried:
+            tried.add(day)
+            raise KeyError(day)
+        if len(done) == 2:
+            await asyncio.to_thread(lambda: cluster.leader().kill())
+        done.append(day)
+
+    async def worker():
+        async with AsyncioClient([node.http_address for node in cluster.nodes]) as client:
+            for due in (*dues, dues[0]):
+                while True:
+                    try:
+                        await names["run_daily"](client, "backup", due, work)
+                        break
+                    except (KeyError, Unavailable):
+                        pass
+
+    async def workers():
+        await asyncio.gather(*(worker() for _ in range(30)))
+
+    in_thread(asyncio.run, workers())
+    assert [due.date().isoformat() for due in dues] == done
+    assert 2 == len(list(cluster.running()))
+
+
+def test_the_line_of_the_crontab(cluster):
+    """It prints nothing where the day is done, because cron would send that as a mail."""
+    cluster.node("--inmem").start().wait_until_started()
+    words = shlex.split(re.search(r"\* \* \*  hraft (.*) /usr/local/bin/backup", RECIPES)[1])
+    code, period, errors = ended(start(cluster, *words, "printenv", "HRAFT_PERIOD"))
+    assert (0, "") == (code, errors)
+    assert re.fullmatch(r"20\d\d-\d\d-\d\dT00:00:00Z\n", period)
+    assert (0, "", "") == ended(start(cluster, "once", "backup", "--period", period.strip(), "echo", "again"))
+    code, output, errors = ended(start(cluster, "once", "backup", "--period", "2001-01-01T00:00:00Z", "echo", "late"))
+    assert (0, "", True) == (code, output, "skipped" in errors)
+    code, output, errors = ended(start(cluster, "once", "backup", "--period", "2001", "echo", "other"))
+    assert (5, "", True) == (code, output, "cannot be compared" in errors)
+
+
+def test_other_machines_take_over(cluster):
+    """The first command fails, the second loses its lock, the third succeeds, and the fourth does not run."""
+    node = cluster.node("--inmem").start().wait_until_started()
+    machines = []
+    try:
+        for number in range(4):
+            machines.append(start(cluster, "once", "job", "--period", "1", "--", "sh", "-c", "echo runs; read code; exit $code"))
+            wait_until(lambda number=number: [number] == waiting_counts(node), "it has joined")
+        assert 1 == ended(start(cluster, "once", "job", "--period", "1", "--wait", "0", "true"))[0]
+        machines[0].stdin.write("7\n")
+        assert (7, "runs\n", "") == ended(machines[0])
+        assert "runs\n" == machines[1].stdout.readline()
+        assert 0 == ended(start(cluster, "lock", "--break", "job/once", "--yes"))[0]
+        assert 6 == machines[1].wait(PATIENCE_SECONDS)
+        machines[2].stdin.write("0\n")
+        assert [(0, "runs\n", ""), (0, "", "")] == [ended(each) for each in machines[2:]]
+    finally:
+        for each in machines:
+            with each:
+                each.kill()
+
+
+def test_permissions_by_prefix(cluster, tmp_path):
+    """The name of the job or lock, with a slash, is all that a user needs."""
+    users = tmp_path / "users"
+    users.touch(0o600)
+    users.write_bytes(line_of(User("ada", "write", tokens=(hash_token("ada"),), rules=(Rule(b"billing/", "write"),))))
+    node = cluster.node("--inmem", "--auth", f"file:{users}").start().wait_until_started()
+
+    def use():
+        with BlockingClient(node.http_address, credentials=Credentials.of_token("ada")) as client:
+
+            def job(name):
+                with client.once(name, "1") as is_mine:
+                    return is_mine
+
+            def share(_):
+                with client.lock("billing", limit=2, raise_if_lost=True) as fence:
+                    return fence.revision
+
+            with ThreadPoolExecutor(20) as threads:
+                assert 1 == sum(threads.map(job, ["billing"] * 20))
+                assert 40 == len(set(threads.map(share, range(40))))
+            with pytest.raises(Forbidden):
+                job("other")
+            with pytest.raises(Forbidden):
+                client.lock("other", limit=2).acquire()
+
+    in_thread(use)

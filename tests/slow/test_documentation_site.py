@@ -1,0 +1,46 @@
+"""The documentation builds without warnings, every page is reachable, and no page needs another server."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.paths import ROOT
+from tests.support.requirements import needs_library
+
+pytestmark = [needs_library("mkdocs", "docs"), needs_library("material", "docs")]
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Build the site with mkdocs.yml, which turns warnings into errors: dead links, dead anchors, unreachable pages."""
+    made = tmp_path_factory.mktemp("site")
+    command = [sys.executable, "-m", "mkdocs", "build", "--strict", "--site-dir", str(made)]
+    # The theme announces its successor at each build.
+    environment = {**os.environ, "NO_MKDOCS_2_WARNING": "1"}
+    done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=120)
+    assert done.returncode == 0, done.stderr
+    assert [] == [line for line in done.stderr.splitlines() if not line.startswith("INFO")]
+    return made
+
+
+def test_every_page_is_there(site: Path) -> None:
+    """A page that is missing in the navigation is a warning; this checks that these warnings are enabled."""
+    pages = {path.stem for path in (ROOT / "docs").glob("*.md")}
+    assert pages <= {path.stem for path in site.glob("*.html")}
+    assert len(pages) > 15
+
+
+def test_no_page_asks_another_server(site: Path) -> None:
+    """The documentation works offline, and no other server can track its readers."""
+    asked = [
+        f"{page.name}: {found}"
+        for page in site.glob("*.html")
+        for found in re.findall(r"<(?:script|link|img)[^>]+(?:src|href)=\"(?:https?:)?//[^\"]+", page.read_text("utf-8"))
+    ]
+    assert [] == asked

@@ -1,0 +1,167 @@
+"""`twist` finds the plugin in an installed wheel and in a checkout; the wheel and sdist contain the right files."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import site
+import subprocess
+import sys
+import sysconfig
+import tarfile
+import venv
+import zipfile
+from pathlib import Path
+
+import pytest
+
+import hraft
+from tests.support.paths import ROOT
+
+FOLDERS = ("benchmarks", "docs", "hraft", "tests", "twisted")
+#: Files that tools create in a checkout.
+LEFT_BY_TOOLS = shutil.ignore_patterns("__pycache__", "*.pyc", "dropin.cache", ".*")
+BUILD = "import sys; from setuptools import build_meta; print(getattr(build_meta, sys.argv[1])(sys.argv[2]))"
+LIST_PLUGINS = (
+    "import hraft; from twisted.plugin import getPlugins; from twisted.application.service import IServiceMaker; "
+    "print(hraft.__file__, [p.module for p in getPlugins(IServiceMaker) if p.tapname == 'hraft'])"
+)
+
+
+def run(*command: str, cwd: Path, python_path: str | None = None) -> str:
+    """Return the output of a command that runs without access to this checkout, except for the given variables."""
+    environment = {name: value for name, value in os.environ.items() if name not in ("PYTHONPATH", "PYTHONHOME")}
+    if python_path is not None:
+        environment["PYTHONPATH"] = python_path
+    done = subprocess.run(command, cwd=cwd, env=environment, capture_output=True, text=True, timeout=120)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+@pytest.fixture(scope="module")
+def sdist(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The unpacked source distribution, built from a copy so that the checkout does not change."""
+    copy = tmp_path_factory.mktemp("checkout")
+    for folder in FOLDERS:
+        shutil.copytree(ROOT / folder, copy / folder, ignore=LEFT_BY_TOOLS)
+    for path in root_files():
+        shutil.copy(path, copy)
+    built = tmp_path_factory.mktemp("sdist")
+    run(sys.executable, "-c", BUILD, "build_sdist", str(built), cwd=copy)
+    with tarfile.open(built / f"hraft-{hraft.__version__}.tar.gz") as archive:
+        archive.extractall(built, filter="data") if hasattr(tarfile, "data_filter") else archive.extractall(built)
+    return built / f"hraft-{hraft.__version__}"
+
+
+@pytest.fixture(scope="module")
+def wheel(sdist: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A wheel, built from the source distribution."""
+    built = tmp_path_factory.mktemp("wheel")
+    run(sys.executable, "-c", BUILD, "build_wheel", str(built), cwd=sdist)
+    [found] = built.glob("hraft-*.whl")
+    return found
+
+
+def root_files() -> list[Path]:
+    return [path for path in ROOT.iterdir() if path.is_file() and not path.name.startswith(".")]
+
+
+def files_below(folder: Path) -> set[str]:
+    """Return the files of a folder by their path in the project, without those that tools create."""
+    found = {path.relative_to(ROOT) for path in folder.rglob("*") if path.is_file()}
+    return {path.as_posix() for path in found if not any(LEFT_BY_TOOLS("", [part]) for part in path.parts)}
+
+
+def test_the_source_distribution_is_whole(sdist: Path) -> None:
+    """The source distribution contains the tests, the documentation and the unit files for packagers."""
+    there = {path.relative_to(sdist).as_posix() for path in sdist.rglob("*") if path.is_file()}
+    assert set() == set().union(*(files_below(ROOT / folder) for folder in FOLDERS)) - there
+    assert set() == {path.name for path in root_files()} - there
+    assert [] == [name for name in there if name.endswith((".pyc", ".cache"))]
+
+
+def test_wheel_holds_what_it_should(wheel: Path) -> None:
+    """The wheel has the package, the plugin and the manual, but no tests, and no __init__.py that would hide other plugins."""
+    names = set(zipfile.ZipFile(wheel).namelist())
+    expected = {*files_below(ROOT / "hraft"), "twisted/plugins/hraft_plugin.py"}
+    shared = f"hraft-{hraft.__version__}.data/data/share"
+    expected |= {f"{shared}/man/man1/{name}" for name in ("hraft.1", "twist-hraft.1")}
+    expected |= {f"{shared}/doc/hraft/{page.name}" for page in (ROOT / "docs").glob("*.md")}
+    assert "hraft/py.typed" in expected
+    assert expected == {name for name in names if ".dist-info/" not in name}
+    assert f"hraft-{hraft.__version__}-" in wheel.name
+
+
+def test_the_description_has_no_dead_links(wheel: Path) -> None:
+    """A package index shows it without the files beside it."""
+    with zipfile.ZipFile(wheel) as archive:
+        [name] = [name for name in archive.namelist() if name.endswith(".dist-info/METADATA")]
+        text = archive.read(name).decode()
+    assert "share/doc/hraft" in text
+    assert "Tutorial" in text
+    assert [] == re.findall(r"\]\((?!https?://)[^)]*\)", text)
+
+
+def environment_with(wheel: Path, folder: Path) -> Path:
+    """Install a wheel in a new environment that can use the libraries of this one. Return its Python."""
+    venv.create(folder, with_pip=False, symlinks=True)
+    python = folder / "bin" / "python"
+    pip = (sys.executable, "-m", "pip", "--disable-pip-version-check", "--python", str(python))
+    run(*pip, "install", "--no-deps", "--no-index", str(wheel), cwd=folder)
+    installed = Path(run(str(python), "-c", "import sysconfig; print(sysconfig.get_path('purelib'))", cwd=folder).strip())
+    libraries = {sysconfig.get_path("purelib"), sysconfig.get_path("platlib"), *site.getsitepackages()}
+    (installed / "libraries.pth").write_text("\n".join(sorted(libraries)))
+    return python
+
+
+def test_plugin_of_an_installed_wheel(wheel: Path, tmp_path: Path) -> None:
+    """An installed wheel works."""
+    fresh = tmp_path / "fresh"
+    python = str(environment_with(wheel, fresh))
+    [installed] = fresh.glob("lib/*/site-packages")
+    assert f"{installed / 'hraft' / '__init__.py'} ['hraft.server.tap']\n" == run(python, "-c", LIST_PLUGINS, cwd=tmp_path)
+    assert "hraft" in run(python, "-m", "twisted", "--help", cwd=tmp_path)
+    assert f"hraft {hraft.__version__}\n" == run(python, "-m", "twisted", "hraft", "--version", cwd=tmp_path)
+    assert f"hraft {hraft.__version__}\n" == run(str(fresh / "bin" / "hraft"), "--version", cwd=tmp_path)
+    assert (fresh / "share" / "man" / "man1" / "hraft.1").exists()
+
+
+TEST_OF_AN_APPLICATION = """
+import hraft
+
+def test_a_write(hraft_node, hraft_cluster):
+    with hraft.BlockingClient(hraft_node.url) as client:
+        assert client.put("a", "1").version == 1
+    assert hraft_cluster(seed=1).leader()
+"""
+
+
+def test_pytest_plugin_of_an_installed_wheel(wheel: Path, tmp_path: Path) -> None:
+    """The fixtures work right after the installation, without a conftest.py, and without pytest-twisted."""
+    python = str(environment_with(wheel, tmp_path / "fresh"))
+    (tmp_path / "test_application.py").write_text(TEST_OF_AN_APPLICATION)
+    assert "1 passed" in run(python, "-m", "pytest", "-p", "no:twisted", "test_application.py", cwd=tmp_path)
+
+
+def test_plugin_of_an_editable_install(sdist: Path, tmp_path: Path) -> None:
+    """The tests run against a checkout in any directory."""
+    built = tmp_path / "built"
+    built.mkdir()
+    run(sys.executable, "-c", BUILD, "build_editable", str(built), cwd=sdist)
+    [wheel] = built.glob("*.whl")
+    python = str(environment_with(wheel, tmp_path / "fresh"))
+    assert f"{sdist / 'hraft' / '__init__.py'} ['hraft.server.tap']\n" == run(python, "-c", LIST_PLUGINS, cwd=tmp_path)
+
+
+def test_plugin_of_a_checkout(tmp_path: Path) -> None:
+    """`twist` finds the plugin with PYTHONPATH, or if the checkout is the current directory."""
+    expected = f"{ROOT / 'hraft' / '__init__.py'} ['hraft.server.tap']\n"
+    assert expected == run(sys.executable, "-c", LIST_PLUGINS, cwd=tmp_path, python_path=str(ROOT))
+    assert f"hraft {hraft.__version__}\n" == run(sys.executable, "-m", "twisted", "hraft", "--version", cwd=ROOT)
+
+
+def test_plugin_is_lazy() -> None:
+    """`twist --help` imports every plugin, so a broken or slow one would affect all users of Twisted."""
+    script = "import sys, twisted.plugins.hraft_plugin; print(sorted(name for name in sys.modules if name.startswith('hraft')))"
+    assert "[]\n" == run(sys.executable, "-c", script, cwd=ROOT)

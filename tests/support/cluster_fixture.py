@@ -1,0 +1,37 @@
+"""The `cluster` fixture for tests with real processes. Adds the logs of the nodes to the report of a failed test."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Generator, Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.processes import ProcessCluster
+
+LOG_CHARACTERS_COUNT = 6000
+
+# Scripts that run in the background or with `nohup` ignore these signals, and so would all processes that the tests start.
+# Handlers are not inherited: a new program starts with the default action.
+for number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT):
+    if signal.getsignal(number) is signal.SIG_IGN:
+        signal.signal(number, signal.default_int_handler if number == signal.SIGINT else lambda *_: None)
+
+
+@pytest.fixture
+def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[ProcessCluster]:
+    """A cluster in its own directory, whose nodes are stopped at the end."""
+    made = ProcessCluster(tmp_path, request.config.getoption("--reactor", "default"))
+    yield made
+    made.close()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Add the logs of the nodes to the report of a failure."""
+    report = yield
+    made = getattr(item, "funcargs", {}).get("cluster")
+    if report.when == "call" and report.failed and isinstance(made, ProcessCluster):
+        report.sections += [(f"log of {node.name}", node.log()[-LOG_CHARACTERS_COUNT:]) for node in made.nodes]
+    return report

@@ -1,0 +1,79 @@
+"""What a user does on the dashboard, in a browser."""
+
+from __future__ import annotations
+
+from tests.support.browser import DashboardTab
+from tests.support.processes import ProcessCluster
+
+EVIL = "<img src=x onerror=document.title='owned'>"
+
+
+def stored(cluster: ProcessCluster, key: str) -> str | None:
+    """Return the value of a key with a linearizable read."""
+    reply = cluster.nodes[0].ask("GET", f"/v1/kv/{key}")
+    return reply.json()["value"] if reply.status == 200 else None
+
+
+def open_key(looker: DashboardTab, key: str) -> None:
+    looker.page.fill("#prefix", key)
+    looker.page.click("#find button[type=submit]")
+    looker.page.click(f"#key-list button:text-is({key!r})")
+
+
+def try_keys(cluster: ProcessCluster, looker: DashboardTab) -> None:
+    """Create, change and delete keys, with a conflicting change, through the page."""
+    page, node = looker.page, cluster.nodes[0]
+    page.click("#new-key")
+    page.fill("#value-key", EVIL)
+    page.fill("#value-text", EVIL)
+    page.click("#value-save")
+    page.wait_for_selector("#value", state="hidden")
+    open_key(looker, EVIL)
+    looker.wait_for_value("#value-text", EVIL)
+    assert (EVIL, EVIL) == (looker.text("#value-title"), page.input_value("#value-key"))
+    assert 0 == page.locator("img[src=x]").count()
+    page.click("#value-close")
+
+    node.ask("PUT", "/v1/kv/colour", b"red")
+    open_key(looker, "colour")
+    looker.wait_for_value("#value-text", "red")
+    node.ask("PUT", "/v1/kv/colour", b"green")
+    page.fill("#value-text", "blue")
+    page.click("#value-save")
+    looker.wait_for("#value-problem", "The key was changed in the meantime")
+    looker.wait_for("#value-problem", "green")
+    assert "green" == stored(cluster, "colour")
+    looker.picture("conflict", whole=False)
+    page.click("#value-overwrite")
+    page.wait_for_selector("#value", state="hidden")
+    assert "blue" == stored(cluster, "colour")
+
+    open_key(looker, "colour")
+    page.wait_for_selector("#value-delete:visible")
+    page.click("#value-delete")
+    assert "blue" == stored(cluster, "colour")
+    page.click("#value-delete")
+    page.wait_for_selector("#value", state="hidden")
+    assert stored(cluster, "colour") is None
+
+    node.ask("PUT", "/v1/kv/bytes", bytes(range(256)))
+    open_key(looker, "bytes")
+    looker.wait_for("#value-bytes", "000010  10 11 12")
+    assert page.is_disabled("#value-save")
+    looker.picture("bytes", whole=False)
+    page.keyboard.press("Escape")
+    # The browser then returns the focus to the key; Enter would open it again.
+    page.wait_for_selector("#value", state="hidden")
+    page.fill("#prefix", "")
+    page.press("#prefix", "Enter")
+
+    node.ask("PUT", "/v1/kv/config/database/host", b"db1.example.com")
+    looker.wait_for("#key-list", "config/")
+    looker.wait_for("#keys-note", "3 keys")
+    for folder in ("config/", "database/"):
+        page.click(f"#key-list button:text-is({folder!r})")
+    looker.wait_for("#key-list", "db1.example.com")
+    looker.wait_for("#keys-note", "1 key with this prefix")
+    page.click("#up")
+    page.click("#up")
+    looker.wait_for("#keys-note", "3 keys")
