@@ -120,3 +120,5 @@ class Precautions(msgspec.Struct, frozen=True):
     needed_log_bytes: int = NEEDED_BYTES
     #: Writes wait when the log has grown by this much while a snapshot is written or loaded.
     log_growth_bytes: int | None = None
+    #: During an upgrade, a node checks these commands only after it has applied all acknowledged writes.
+    level_depends_on_state: Callable[[bytes], bool] = lambda command: False
