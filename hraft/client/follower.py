@@ -196,7 +196,6 @@ class Follower:
                 if must_read:
                     self._take(await self._read(float("inf")))
                     must_read, read_at = False, self._driver.seconds()
-                    self._attempted.set()
                 await self._watch_changes(read_at)
             except Closed as error:
                 self._refusal = error
@@ -265,6 +264,7 @@ class Follower:
             events = self._show(new, events) if events or is_first else events
             self._pairs, self._revision, self._cluster = new, reading.revision, reading.cluster
             self._changes.add(reading.revision, [] if is_first else events)
+        self._attempted.set()  # Before the report: a handler of the log that reads the mirror would wait for its own thread.
         if abandoned is not None:
             abandoned.close()
         self._report()

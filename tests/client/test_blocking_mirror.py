@@ -136,9 +136,9 @@ client.close()
 class Settings:
     number: int
 
-client = BlockingClient(sys.argv[1])
+client = BlockingClient(sys.argv[1], deadline_seconds=3600)  # A thread that waits for itself must not get away with it.
 client.put("forked/number", "5")
-with client.mirror("forked/", model=Settings) as settings:
+with client.mirror("forked/", model=Settings, start_timeout_seconds=3600) as settings:
     logging.getLogger("hraft").addFilter(lambda record: settings.sync())
     client.put("forked/number", "wrong")
     settings.sync()

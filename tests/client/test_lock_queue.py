@@ -2,79 +2,13 @@
 
 from __future__ import annotations
 
-import json
 from random import Random
 
 from twisted.internet.defer import Deferred
 
 from hraft.client.errors import LockLost, LockTimeout, Refused
 from hraft.kv.commands import DeleteRange, GrantLease, Put, RevokeLease, Transaction
-from tests.client.client_cases import ClientTestCase
-from tests.support.fake_cluster import Stream
-
-
-class QueueTestCase(ClientTestCase):
-    def queue(self, count, limit=1, **options):
-        """Return locks that have joined one after the other."""
-        locks = [self.client.lock("jobs", limit=limit, ttl_seconds=9000, **options) for _ in range(count)]
-        streams = []
-        for lock in locks:
-            self.begin(lock.acquire())
-            streams += self.cluster.streams
-            self.cluster.streams.clear()  # The fake cluster would visit all watches for each later join.
-        for stream in streams:
-            stream.since = self.cluster.store.revision
-        self.cluster.streams += streams
-        return locks
-
-    def holders(self, locks):
-        return [number for number, lock in enumerate(locks) if lock.is_held]
-
-
-class CostTests(QueueTestCase):
-    def cost(self, action):
-        """Return the requests, log entries and received bytes of an action. Each number counts as one byte."""
-        received, answer, send = [], self.cluster.answer, Stream.send
-        requests_count, index = len(self.cluster.received), self.cluster.index
-
-        def answered(request):
-            response = answer(request)
-            received.append(response.body)
-            return response
-
-        self.cluster.answer = answered
-        patch = self.patch(Stream, "send", lambda it, line: (received.append(json.dumps(line).encode()), send(it, line)))
-        action()
-        patch.restore()
-        del self.cluster.answer
-        size_bytes = len(b"".join(received).translate(None, b"0123456789"))
-        return len(self.cluster.received) - requests_count, self.cluster.index - index, size_bytes
-
-    def costs(self, waiters_count, limit):
-        """Return the costs of joining at the end, and of three hand-overs."""
-        self.setUp()
-        self.cluster.clock._sortCalls = lambda: None  # No time passes, and sorting thousands of timers is slow.
-        locks = self.queue(limit + waiters_count, limit)
-        joined = self.cost(lambda: self.queue(1, limit))
-        handed = [self.cost(lambda lock=lock: self.done(lock.release())) for lock in locks[:3]]
-        self.assertEqual(list(range(3, 3 + limit)), self.holders(locks))
-        return joined, handed
-
-    def test_a_hand_over_costs_the_same_with_10_and_1000_waiters(self):
-        """Each waiter that reads the whole queue makes its cost quadratic."""
-        for limit in (1, 3):
-            (_, few), (joined, some), (joined_late, many) = (self.costs(count, limit) for count in (10, 100, 1000))
-            self.assertEqual([each[:2] for each in few], [each[:2] for each in many])
-            self.assertEqual(joined[:2], joined_late[:2])
-            for (*_, few_bytes), (*_, many_bytes) in zip([*few, *some, joined], [*many, *many, joined_late], strict=True):
-                self.assertLess(many_bytes, few_bytes * 1.05)  # Ids of leases can have more letters.
-
-    def test_the_message_of_a_waiter_does_not_read_the_queue(self):
-        """All waiters say after a second who holds the lock."""
-        self.queue(100)
-        requests_count, entries_count, size_bytes = self.cost(lambda: self.cluster.advance(2))
-        self.assertEqual((99, 0), (requests_count, entries_count))
-        self.assertLess(size_bytes, 99 * 3000)
+from tests.support.lock_queues import QueueTestCase
 
 
 class LimitTests(QueueTestCase):

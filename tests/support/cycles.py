@@ -11,8 +11,7 @@ _LARGE_BYTES = 10_000
 
 def kept_by_cycles(scenario: Callable[[], object]) -> set[str]:
     """Run the scenario without garbage collections. Return what it left behind: types of hraft, and "large data"."""
-    gc.collect()
-    gc.freeze()
+    gc.freeze()  # Earlier garbage, too.
     gc.disable()
     gc.set_debug(gc.DEBUG_SAVEALL)
     try:

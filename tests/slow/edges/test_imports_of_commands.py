@@ -6,13 +6,12 @@ import json
 import os
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 from hraft.cli.main import SUBCOMMANDS, main
+from tests.support.paths import ROOT
 
-ROOT = Path(__file__).resolve().parent.parent.parent
 #: Each takes a tenth of a second or more, or belongs to the node.
 SLOW = {
     "twisted",
