@@ -35,6 +35,8 @@ from hraft.http.streams import LargeBody, StreamedResponse
 MATCHES_KEPT_COUNT: Final = 256
 #: The URL of the target `*`, the server as a whole (RFC 9110, Section 9.3.7). No path has a question mark.
 WHOLE_SERVER: Final = "/?*"
+#: Stands for each method that no rule of an application names, so that a rule can accept all methods that its URL lacks.
+OTHER_METHOD: Final = "?"
 #: The target that clients send to proxies (RFC 9112, Section 3.2.2).
 _ABSOLUTE_FORM: Final = re.compile(rb"(?i:https?)://([^/]+)(/.*)?")
 
@@ -86,6 +88,7 @@ class ApiResource(KleinResource):
         self._memory = memory or MemoryBudget()
         self._urls = app.url_map.bind("")
         self._cached_match = lru_cache(MATCHES_KEPT_COUNT)(self._match)
+        self._methods = {method.encode(): method for rule in app.url_map.iter_rules() for method in rule.methods or ()}
         urls = {rule.rule for rule in app.url_map.iter_rules()}
         starts = sorted(url.partition("<path:")[0] for url in urls if "<path:" in url)
         #: Paths with one rule for everything below them, such as /key/.
@@ -104,7 +107,7 @@ class ApiResource(KleinResource):
         # Werkzeug would take //key for /key, and `get` for GET. A proxy that restricts paths or methods does not.
         if path[:1] != b"/" or path[1:2] == b"/":
             path = b"/?" + path
-        return self._urls.match(path.decode("latin-1"), method.decode("latin-1") if method.isupper() else "?")
+        return self._urls.match(path.decode("latin-1"), self._methods.get(method, OTHER_METHOD))
 
     def respond(self, request: Request) -> Response | Deferred[Response]:
         """Answer a request. Cancel the Deferred when the client has disconnected."""
