@@ -11,7 +11,7 @@ from typing import Any
 
 from twisted.logger import Logger
 
-#: The private parts of Twisted that are used. tests/server/test_reactor.py fails when they change.
+#: The private parts of Twisted that are used. CONTRIBUTING.md lists those of all libraries.
 _PRIVATE_NAMES = ("_poller", "_selectables", "_doReadOrWrite", "_disconnectSelectable")
 
 _log = Logger()
