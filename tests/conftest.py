@@ -40,6 +40,13 @@ def pytest_configure() -> None:
     Failure.cleanFailure = _clean_failure  # type: ignore[method-assign]
 
 
+def pytest_itemcollected(item: pytest.Function) -> None:
+    """Mark the tests of files that use the reactor or an event loop beside it, and those whose nodes run a reactor."""
+    names = vars(item.module)
+    if names.keys() & {"reactor", "pytest_twisted", "ensureDeferred", "asyncio"} or "cluster" in item.fixturenames:
+        item.add_marker("real_reactor")
+
+
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Reject tests that cannot fail."""
     known = set(SCENARIO_ROW.findall((ROOT / "tests" / "scenarios.md").read_text("utf-8")))
