@@ -245,7 +245,7 @@ class MirrorTests(ClientTestCase):
 
     def test_changes_between_two_pages(self) -> None:
         """A node of 0.2 only lists the latest keys. Changes between its pages are neither lost nor undone."""
-        self.cluster.lists_revisions = False
+        self.cluster.is_release_2 = True
         self.patch(limits, "PAGE_KEYS_COUNT", 2)
         self.cluster.apply(SetMany(tuple((b"flags/%d" % number, b"old") for number in range(5))))
 

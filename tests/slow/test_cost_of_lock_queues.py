@@ -30,7 +30,6 @@ class CostTests(QueueTestCase):
     def costs(self, waiters_count, limit):
         """Return the costs of joining at the end, and of three hand-overs."""
         self.setUp()
-        self.cluster.clock._sortCalls = lambda: None  # No time passes, and sorting thousands of timers is slow.
         locks = self.queue(limit + waiters_count, limit)
         joined = self.cost(lambda: self.queue(1, limit))
         handed = [self.cost(lambda lock=lock: self.done(lock.release())) for lock in locks[:3]]

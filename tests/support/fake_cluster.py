@@ -1,20 +1,22 @@
-"""A fake cluster that implements /v1 for a client's agent, with the real store, crashes and lost responses.
+"""A fake cluster for a client's agent: the real routes and the real store, behind crashes, redirects and lost responses.
 
-All nodes share one store. `faults` has one fault for each of the next requests.
+All nodes share one store. `faults` has one fault for each of the next requests. Watches, /v1/cluster and /v1/status are fake.
 """
 
 from __future__ import annotations
 
 import base64
 import json
+from bisect import insort
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from itertools import islice
+from functools import cached_property
 from typing import Any
 from urllib.parse import unquote_to_bytes, urlsplit
 
-from twisted.internet.defer import CancelledError, Deferred, fail, succeed
+from twisted.internet.base import DelayedCall
+from twisted.internet.defer import CancelledError, Deferred, fail, maybeDeferred, succeed
 from twisted.internet.error import ConnectError, ConnectionDone, ConnectionLost
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
@@ -25,14 +27,20 @@ from twisted.web.http_headers import Headers
 from twisted.web.iweb import IAgent, IBodyProducer, IResponse
 from zope.interface import implementer
 
+from hraft.errors import LeaseNotFound
 from hraft.feature_level import FEATURE_LEVEL
-from hraft.kv import commands, results
-from hraft.kv.commands import Compare, DeleteRange, GetRange, Put, Transaction, prefix_end
-from hraft.kv.records import KeyValue, Record
+from hraft.http.messages import MEANINGFUL, Request
+from hraft.kv import commands
+from hraft.kv.commands import prefix_end
+from hraft.kv.records import Record
 from hraft.kv.store import KeyValueStore
 from hraft.limits import DEFAULTS, StoreLimits
+from tests.support.web_doubles import FakeApplied, FakeLeaseTimes, FakeNode, Served
 
-REFUSALS = {"lease_not_found": 404, "key_not_found": 404, "too_many_leases": 429, "session_expired": 409, "serial_expired": 409}
+#: The limits of lists that ask for none. They are small, so that a few items need several pages.
+PAGE_LIMITS = {"/v1/kv": 3, "/v1/leases": 2}
+#: A route that needs more turns of the reactor than these waits for something that never happens.
+ROUTE_TURNS_COUNT = 10_000
 
 
 @dataclass
@@ -45,6 +53,7 @@ class ReceivedRequest:
     query: dict[str, bytes]
     headers: dict[str, str]
     body: bytes
+    raw_query: str = ""
 
     @property
     def key(self) -> str | None:
@@ -164,12 +173,31 @@ class Stream:
             protocol.connectionLost(Failure(reason or ConnectionDone()))
 
 
+class OrderedClock(Clock):
+    """Inserts each timer at its place. Twisted's clock sorts all of them twice for each, and tests have thousands.
+
+    A timer must not be reset or delayed, which the clients never do.
+    """
+
+    def callLater(self, delay: float, function: Callable[..., object], *arguments: object, **keywords: object) -> DelayedCall:
+        call = DelayedCall(self.seconds() + delay, function, arguments, keywords, self.calls.remove, lambda _: None, self.seconds)
+        insort(self.calls, call, key=DelayedCall.getTime)
+        return call
+
+    def advance(self, amount: float) -> None:
+        self.rightNow += amount
+        while self.calls and self.calls[0].getTime() <= self.seconds():
+            call = self.calls.pop(0)
+            call.called = 1
+            call.func(*call.args, **call.kw)
+
+
 @implementer(IAgent)
 class FakeCluster:
     """An agent for a client. `leader` is the index of the leader, or None."""
 
     def __init__(self, count: int = 3, store_limits: StoreLimits = DEFAULTS) -> None:
-        self.clock = Clock()
+        self.clock = OrderedClock()
         self.store = KeyValueStore(store_limits)
         self.nodes = [f"http://node{number}:11000" for number in range(count)]
         self.down: set[str] = set()
@@ -177,8 +205,8 @@ class FakeCluster:
         self.stopped: set[str] = set()
         self.leader: int | None = 0
         self.knows_addresses = True
-        #: Nodes of hraft 0.2 do not.
-        self.lists_revisions = True
+        #: Like hraft 0.2, the nodes have no routes for increments and times to live, and read no earlier revision.
+        self.is_release_2 = False
         self.faults: deque[Fault] = deque()
         self.received: list[ReceivedRequest] = []
         self.streams: list[Stream] = []
@@ -193,8 +221,11 @@ class FakeCluster:
 
     def apply(self, command: Any) -> Any:
         """Apply a committed command."""
+        return self._apply_line(commands.encode_command(command, FEATURE_LEVEL))
+
+    def _apply_line(self, line: bytes) -> Any:
         self.index += 1
-        result = self.store.apply(self.index, commands.encode_command(command, FEATURE_LEVEL))
+        result = self.store.apply(self.index, line)
         for stream in list(self.streams):
             stream.go_on()
         return result
@@ -251,7 +282,8 @@ class FakeCluster:
         taken = StringTransport()
         if body_producer is not None:
             body_producer.startProducing(taken)
-        received = ReceivedRequest(f"{url.scheme}://{url.netloc}", method.decode(), url.path, query, sent, taken.value())
+        node = f"{url.scheme}://{url.netloc}"
+        received = ReceivedRequest(node, method.decode(), url.path, query, sent, taken.value(), url.query)
         if received.node in self.down or received.node not in self.nodes:
             return fail(ConnectError(string="refused"))
         if received.path == "/livez":
@@ -286,7 +318,8 @@ class FakeCluster:
 
     def _answer(self, received: ReceivedRequest) -> Response:
         method, path = received.method, received.path
-        is_write = method in ("PUT", "DELETE") or (path in ("/v1/txn", "/v1/leases") and method == "POST")
+        is_writing_post = method == "POST" and (path in ("/v1/txn", "/v1/leases") or path.startswith("/v1/increment/"))
+        is_write = is_writing_post or method in ("PUT", "DELETE")
         if self.leader is None:
             return self._problem(503, "no_leader", **({"outcome": "not done"} if is_write else {}))
         leader = self.nodes[self.leader]
@@ -294,21 +327,18 @@ class FakeCluster:
             if not self.knows_addresses:
                 return self._problem(421, "not_leader", outcome="not done")
             return Response(307, {}, {"Location": f"{leader}{received.path}?redirect"})
-        answer = self._route(received)
+        answer = self._fake_route(received)
+        if answer is None:
+            return self._real_route(received)
         answer.headers.setRawHeaders("X-Hraft-Revision", [str(self.store.revision)])
         return answer
 
-    def _route(self, received: ReceivedRequest) -> Response:
+    def _fake_route(self, received: ReceivedRequest) -> Response | None:
         path = received.path
-        if path.startswith("/v1/kv/"):
-            key = unquote_to_bytes(path[len("/v1/kv/") :])
-            return {"GET": self._get, "PUT": self._put, "DELETE": self._delete}[received.method](received, key)
-        if path.startswith(("/v1/increment/", "/v1/ttl/")):  # As hraft 0.2, so that the client does without them.
+        if self.is_release_2 and path.startswith(("/v1/increment/", "/v1/ttl/")):
             return self._problem(404, "not_found")
-        if path == "/v1/kv":
-            return self._range(received)
-        if path == "/v1/txn":
-            return self._transact(received)
+        if self.is_release_2 and "revision" in received.query:
+            return self._problem(400, "bad_request")
         if path == "/v1/watch":
             return self._watch(received)
         if path == "/v1/cluster":
@@ -319,139 +349,10 @@ class FakeCluster:
             return Response(200, {"cluster_id": "c1", "term": 3, "leader": members[self.leader or 0], "members": members})
         if path == "/v1/status":
             return Response(200, {"me": received.node, "revision": self.store.revision})
-        if path == "/v1/sessions":
-            return Response(201, {"client": str(self.apply(commands.OpenSession()).client)})
-        if path.startswith("/v1/sessions/"):
-            self.apply(commands.CloseSession(int(path.rpartition("/")[2])))
-            return Response(200, {})
-        return self._lease(received)
-
-    def _once(self, received: ReceivedRequest, command: Any) -> Any:
-        if received.key is not None:
-            client, serial = map(int, received.key.split("/"))
-            command = commands.Once(client, serial, command)
-        return self.apply(command)
+        return None
 
     def _problem(self, status: int, code: str, **more: Any) -> Response:
         return Response(status, {"code": code, "detail": code.replace("_", " "), **more})
-
-    def _refused(self, result: results.NotDone) -> Response:
-        return self._problem(REFUSALS.get(result.code, 422), result.code)
-
-    def _get(self, received: ReceivedRequest, key: bytes) -> Response:
-        record = self.store.get(key)
-        return self._problem(404, "key_not_found") if record is None else Response(200, shown_record(key, record))
-
-    def _put(self, received: ReceivedRequest, key: bytes) -> Response:
-        compare = condition(received, key)
-        ttl_seconds = int(received.query.get("ttl", b"0"))
-        put = Put(key, received.body, int(received.query.get("lease", b"0")), "prev" in received.query, ttl_seconds=ttl_seconds)
-        done = self._once(received, Transaction(compare, (put,), (GetRange(key),)))
-        if isinstance(done, results.NotDone):
-            return self._refused(done)
-        if not done.succeeded:
-            pairs = done.results[0].pairs
-            return self._problem(412, "condition_failed", current=shown_pair(pairs[0]) if pairs else None)
-        record = done.results[0].record
-        if ttl_seconds:
-            self.deadlines[record.lease] = self.clock.seconds() + ttl_seconds
-        shown = {
-            **named("key", key),
-            "revision": done.revision,
-            "create_revision": record.create_revision,
-            "version": record.version,
-        }
-        previous = {"prev": done.results[0].previous and shown_pair(done.results[0].previous)} if "prev" in received.query else {}
-        return Response(200, {**shown, "lease": record.lease or None, **previous})
-
-    def _delete(self, received: ReceivedRequest, key: bytes) -> Response:
-        done = self._once(received, Transaction(condition(received, key), (DeleteRange(key, None, True),), (GetRange(key),)))
-        if isinstance(done, results.NotDone):
-            return self._refused(done)
-        if not done.succeeded:
-            pairs = done.results[0].pairs
-            return self._problem(412, "condition_failed", current=shown_pair(pairs[0]) if pairs else None)
-        if not done.results[0].deleted_count:
-            return self._problem(404, "key_not_found")
-        return Response(200, {"deleted": 1, "revision": done.revision, "prev": shown_pair(done.results[0].previous[0])})
-
-    def _range(self, received: ReceivedRequest) -> Response:
-        start, end = bounds(received.query)
-        if received.method == "DELETE":
-            done = self._once(received, Transaction((), (DeleteRange(start, end),), ()))
-            return Response(200, {"deleted": done.results[0].deleted_count, "revision": done.revision})
-        if "revision" in received.query and not self.lists_revisions:
-            return self._problem(400, "bad_request")
-        revision = int(received.query.get("revision", self.store.revision))
-        if revision > self.store.revision:
-            return self._problem(400, "bad_revision")
-        if revision < self.store.oldest_revision:
-            return self._problem(410, "compacted")
-        count = self.store.count_at(revision, start, end)
-        first = received.query["after"] + b"\0" if "after" in received.query else start
-        limit = int(received.query.get("limit", b"3"))
-        found = [] if "count_only" in received.query else list(islice(self.store.range_at(revision, first, end), limit + 1))
-        more = named("next", found[limit - 1][0]) if len(found) > limit else {"next": None}
-        keys_only = "keys_only" in received.query
-        shown = [shown_record(key, record, keys_only) for key, record in found[:limit]]
-        headers = {"X-Hraft-Age-Ms": "1500"} if received.query.get("level") == b"stale" else {}
-        return Response(200, {"kvs": shown, "count": count, "revision": revision, **more}, headers)
-
-    def _transact(self, received: ReceivedRequest) -> Response:
-        document = json.loads(received.body)
-        compare = tuple(
-            Compare(
-                plain("key", each),
-                each["target"],
-                each["op"],
-                plain("value", each) if each["target"] == "value" else each[each["target"]],
-            )
-            for each in document["compare"]
-        )
-        branches = [tuple(operation(each) for each in document[name]) for name in ("then", "else")]
-        done = self._once(received, Transaction(compare, *branches))
-        if isinstance(done, results.NotDone):
-            return self._refused(done)
-        shown = []
-        for result in done.results:
-            if isinstance(result, results.PutDone):
-                shown.append({"put": shown_record(b"?", result.record, True)})
-            elif isinstance(result, results.DeleteDone):
-                shown.append(
-                    {"delete": {"deleted": result.deleted_count, "prevs": [shown_pair(each) for each in result.previous]}}
-                )
-            else:
-                shown.append({"get": {"kvs": [shown_pair(each) for each in result.pairs], "count": result.count}})
-        return Response(200, {"succeeded": done.succeeded, "revision": done.revision, "results": shown})
-
-    def _lease(self, received: ReceivedRequest) -> Response:
-        parts = received.path.split("/")[3:]
-        if not parts:
-            if received.method == "GET":
-                after = self.store.leases_after(int(received.query.get("after", b"0")))
-                ids = after[:2]
-                listed = [{"id": lease, "ttl": 9, "keys_count": 0} for lease in ids]
-                return Response(200, {"leases": listed, "next": ids[-1] if len(after) > 2 else None})
-            granted = self._once(received, commands.GrantLease(json.loads(received.body)["ttl"]))
-            if isinstance(granted, results.NotDone):
-                return self._refused(granted)
-            self.deadlines[granted.lease] = self.clock.seconds() + granted.ttl_seconds
-            return Response(201, {"id": granted.lease, "ttl": granted.ttl_seconds})
-        number = int(parts[0])
-        lease = self.store.lease(number)
-        if received.method == "DELETE":
-            self.deadlines.pop(number, None)
-            ended = self._once(received, commands.RevokeLease(number))
-            if isinstance(ended, results.NotDone):
-                return self._refused(ended)
-            return Response(200, {"deleted": ended.deleted_count, "revision": ended.revision})
-        if lease is None:
-            return self._problem(404, "lease_not_found")
-        if parts[1:] == ["keepalive"]:
-            self.deadlines[number] = self.clock.seconds() + lease.ttl_seconds
-        remaining = self.deadlines[number] - self.clock.seconds()
-        keys = [key.decode() if key.isascii() else {"base64": base64.b64encode(key).decode()} for key in lease.keys]
-        return Response(200, {"id": number, "ttl": lease.ttl_seconds, "remaining": remaining, "keys": keys})
 
     def _watch(self, received: ReceivedRequest) -> Response:
         since = int(received.query.get("since", str(self.store.revision).encode()))
@@ -463,6 +364,52 @@ class FakeCluster:
         stream = Stream(self, received.node, start, end, since, "prev" in received.query)
         return Response(200, b"", stream=stream)
 
+    # --- the real routes -------------------------------------------------------------------------
+
+    @cached_property
+    def _served(self) -> Served:
+        node = FakeNode(is_fresh=True, known_age_seconds=1.4995)  # Rounded up, that is 1500 ms.
+        node.propose = node.submit = self._commit
+        served = Served(node=node)
+        served.lease_clock.times, served.lease_clock.keep_alive = self._lease_times, self._keep_alive
+        return served
+
+    def _real_route(self, received: ReceivedRequest) -> Response:
+        served, query = self._served, received.raw_query
+        served.node.state_machine = self.store  # Tests replace it.
+        if received.method == "GET" and received.path in PAGE_LIMITS and "limit" not in received.query:
+            query = f"{query}&limit={PAGE_LIMITS[received.path]}".lstrip("&")
+        sent = ((name.encode(), value.encode()) for name, value in received.headers.items())
+        headers = tuple((name, value) for name, value in sent if name in MEANINGFUL)
+        request = Request(received.method.encode(), received.path.encode(), query.encode(), received.body, headers)
+        answers: list[Any] = []
+        maybeDeferred(served.api.resource.respond, request).addCallback(answers.append)
+        for _ in range(ROUTE_TURNS_COUNT):
+            if answers:
+                [answer] = answers
+                answered = {name.decode(): value.decode() for name, value in answer.headers + answer.varying}
+                return Response(answer.status, bytes(answer.body), answered)
+            served.clock.advance(0.001)
+        raise AssertionError(f"{received.method} {received.path} was not answered")
+
+    def _commit(self, line: bytes) -> Deferred[Any]:
+        """Apply what a route proposes, and start the time of the leases that it creates."""
+        index = self.index + 1  # The clients of watches can write before `_apply_line` returns.
+        result = self._apply_line(line)
+        for number in self.store.leases_after(index - 1):
+            self.deadlines.setdefault(number, self.clock.seconds() + self.store.lease(number).ttl_seconds)
+        return succeed(FakeApplied(index, result))
+
+    def _keep_alive(self, number: int) -> Deferred[Any]:
+        if (lease := self.store.lease(number)) is not None:
+            self.deadlines[number] = self.clock.seconds() + lease.ttl_seconds
+        return self._lease_times(number)
+
+    def _lease_times(self, number: int) -> Deferred[Any]:
+        if (lease := self.store.lease(number)) is None:
+            return fail(LeaseNotFound(f"lease {number} does not exist"))
+        return succeed(FakeLeaseTimes(lease.ttl_seconds, self.deadlines[number] - self.clock.seconds()))
+
 
 def named(name: str, value: bytes) -> dict[str, Any]:
     try:
@@ -471,25 +418,9 @@ def named(name: str, value: bytes) -> dict[str, Any]:
         return {f"{name}_base64": base64.b64encode(value).decode()}
 
 
-def plain(name: str, document: dict[str, Any]) -> bytes:
-    return document[name].encode() if name in document else base64.b64decode(document[f"{name}_base64"])
-
-
-def shown_record(key: bytes, record: Record, keys_only: bool = False) -> dict[str, Any]:
+def shown_record(key: bytes, record: Record) -> dict[str, Any]:
     numbers = {"create_revision": record.create_revision, "mod_revision": record.mod_revision, "version": record.version}
-    return {**named("key", key), **({} if keys_only else named("value", record.value)), **numbers, "lease": record.lease or None}
-
-
-def shown_pair(pair: KeyValue) -> dict[str, Any]:
-    return shown_record(pair.key, pair.record)
-
-
-def condition(received: ReceivedRequest, key: bytes) -> tuple[Compare, ...]:
-    if received.headers.get("if-none-match") == "*":
-        return (Compare(key, "version", "=", 0),)
-    if "if-match" in received.headers:
-        return (Compare(key, "mod_revision", "=", int(received.headers["if-match"].strip('"'))),)
-    return ()
+    return {**named("key", key), **named("value", record.value), **numbers, "lease": record.lease or None}
 
 
 def bounds(query: dict[str, bytes]) -> tuple[bytes, bytes | None]:
@@ -499,24 +430,6 @@ def bounds(query: dict[str, bytes]) -> tuple[bytes, bytes | None]:
     if "prefix" in query:
         return query["prefix"], prefix_end(query["prefix"])
     return query.get("start", b""), query.get("end", b"")
-
-
-def operation(document: dict[str, Any]) -> Any:
-    [(kind, body)] = document.items()
-    if kind == "put":
-        keeps_lease = body.get("ignore_lease", False)
-        return Put(
-            plain("key", body), plain("value", body), body.get("lease", 0), body.get("prev", False), ignore_lease=keeps_lease
-        )
-    if "prefix" in body:
-        start, end = plain("prefix", body), prefix_end(plain("prefix", body))
-    elif "key" in body or "key_base64" in body:
-        start, end = plain("key", body), None
-    else:
-        start, end = plain("start", body), plain("end", body) if "end" in body else b""
-    if kind == "delete":
-        return DeleteRange(start, end, body.get("prev", False))
-    return GetRange(start, end, body.get("limit"), body.get("keys_only", False))
 
 
 def _is_in(key: bytes, start: bytes, end: bytes | None) -> bool:
