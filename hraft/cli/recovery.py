@@ -17,13 +17,37 @@ from hraft.storage.directory import FORMATS, Identity, is_empty, make_directorie
 from hraft.storage.files import LocalFileSystem
 from hraft.storage.storage import INDEX_NANOSECONDS, Storage, begin_cluster
 
-#: Indexes and revisions of a cluster that is created from a backup continue at the present time. The old cluster, or another one
-#: from the same backup, may have used higher ids and revisions than the backup has, and they must not be used twice. If the clock
-#: is behind, they continue this far ahead.
+#: If the clock is behind, a new cluster continues at least this far ahead of the old one.
 NEW_CLUSTER_GAP_COUNT = 1_000_000_000
+#: A time in 2014, in units of INDEX_NANOSECONDS. Every clock that is set has passed it.
+_PAST_TIME = 2**47
+#: Revisions that were raised above the clock stay ahead of it by a multiple of this. The clock needs 178 years for one step.
+_LEAD_STEP_COUNT = 2**49
 
 
 # --- new cluster ------------------------------------------------------------------------------------
+
+
+def continue_at_time(store: KeyValueStore, last_index: int, now_nanoseconds: int) -> int:
+    """Prepare the state of an old cluster for a new one, and return the index after which its log begins.
+
+    The old cluster, or another one from any of its backups, may have used higher indexes and revisions than this state has. None
+    of them wrote faster than the clock, so both numbers continue at the present time. docs/recovery.md#limits-of-a-restore has
+    the exceptions.
+    """
+    time = now_nanoseconds // INDEX_NANOSECONDS
+    # A correct clock had passed this value when the state was saved.
+    passed_time = max(last_index, _PAST_TIME)
+    if time <= passed_time:
+        # Even a wrong clock makes two restores differ. The whole time as a gap would soon use up the numbers below 2**53.
+        gap_count = NEW_CLUSTER_GAP_COUNT + time % NEW_CLUSTER_GAP_COUNT
+        store.continue_as_new_cluster(gap_count)
+        return last_index + gap_count
+    # The lead is rounded up to whole steps, and does not depend on the present time. So the backups of a cluster, and those of
+    # the clusters restored from them, have the same lead, and the latest restore has the highest revisions.
+    steps_count = -((passed_time - store.revision) // _LEAD_STEP_COUNT)
+    store.continue_as_new_cluster(time + max(0, steps_count) * _LEAD_STEP_COUNT - store.revision)
+    return time
 
 
 def create_cluster(
@@ -50,12 +74,9 @@ def create_cluster(
         make_directories(path)
     with held(path, to_change=True):
         check_empty(path)
-        time = now() // INDEX_NANOSECONDS
-        is_behind = time <= max(last.index, store.revision)
-        gap_count = NEW_CLUSTER_GAP_COUNT if is_behind else time - min(last.index, store.revision)
-        store.continue_as_new_cluster(gap_count)
+        index = continue_at_time(store, last.index, now())
         identity = Identity(old_cluster_id[:16] + uuid4().hex[:16], node_id, FORMATS[-1])
-        index, term, voters = last.index + gap_count, max(1, last.term), {node_id: raft_address}
+        term, voters = max(1, last.term), {node_id: raft_address}
         begin_cluster(files, path, identity.cluster_id, index, voters, store.snapshot(), term)
         # As a node does at startup: verify everything, and start the log after the snapshot.
         storage = Storage(files, path, identity.cluster_id)

@@ -67,12 +67,12 @@ def test_restore_begins_a_new_cluster(tmp_path: Path) -> None:
 
 def test_nothing_is_given_twice(tmp_path: Path) -> None:
     """Neither what the old cluster has given since the backup, nor what another cluster from the same backup gives."""
-    revision, lowest = store_of(20).revision, []
+    lowest = []
     for name, nanoseconds in (("first", 1_700_000_000_000_000_000), ("second", 1_700_000_000_001_000_000)):
         new = str(tmp_path / name)
         create_cluster(new, store_of(20), EntryId(1, 20), "old", "n1", "host:1", partial(int, nanoseconds))
         state = started(new)
-        assert state.last.index - 20 == state.store.revision - revision
+        assert state.last.index == state.store.revision
         lowest.append(state.store.revision)
     assert [170_000_000_000_000, 170_000_000_000_100] == lowest
     # Numbers of JavaScript are exact up to here.
