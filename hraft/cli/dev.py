@@ -62,7 +62,7 @@ def _run(directory: Path | None) -> None:
 
 
 def _exit(number: int, frame: object) -> NoReturn:
-    """Let the command end in an orderly way, because the nodes would continue without it."""
+    """Let the command end in an orderly way, so that it stops the nodes and deletes their temporary directory."""
     sys.exit(128 + number)
 
 
@@ -159,7 +159,7 @@ def _read(inputs: list[Any]) -> bytes | None:
 
 
 def _stop(nodes: list[NodeProcess]) -> None:
-    """Stop all nodes. Another signal must not interrupt this, because the nodes would continue without this command."""
+    """Stop all nodes. Another signal must not interrupt this, because the nodes would end as in a crash."""
     for number in terminating_signals():
         signal.signal(number, signal.SIG_IGN)
     for node in nodes:

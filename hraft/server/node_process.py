@@ -28,7 +28,8 @@ class NodeProcess:
     """A node in its own process. It keeps its data and its URL when it is stopped or killed and started again.
 
     As a context manager, it is started and stopped. `options` are those of `twist hraft`. Port 0 selects a free port at the first
-    start. The output of the process is appended to `log_path`, next to the data directory.
+    start. The output of the process is appended to `log_path`, next to the data directory. The node ends with the process that
+    started it, even if that is killed.
     """
 
     def __init__(self, directory: Path, *options: str, http_port: int = 0, raft_port: int = 0) -> None:
@@ -105,7 +106,7 @@ class NodeProcess:
 
 
 def _python(module: list[str], log: IO[bytes], stdin: int) -> subprocess.Popen[bytes]:
-    """Start a module in a new process."""
+    """Start a module in a new process, which ends with this one."""
     require_posix("a node")
     environment = dict(os.environ)
     # The package may be a checkout that is not installed. Python searches PYTHONPATH before its own library, so site-packages
@@ -113,10 +114,9 @@ def _python(module: list[str], log: IO[bytes], stdin: int) -> subprocess.Popen[b
     root = Path(__file__).resolve().parent.parent.parent
     if root not in [Path(each).resolve() for each in (*site.getsitepackages(), site.getusersitepackages())]:
         environment["PYTHONPATH"] = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(root)]))
+    command = [sys.executable, "-m", "hraft.server.child", str(os.getpid()), *module]
     # In a session of its own, the process does not receive the Ctrl-C that is meant for its parent.
-    return subprocess.Popen(
-        [sys.executable, "-m", *module], stdin=stdin, stdout=log, stderr=log, env=environment, start_new_session=True
-    )
+    return subprocess.Popen(command, stdin=stdin, stdout=log, stderr=log, env=environment, start_new_session=True)
 
 
 class NodeHost:
