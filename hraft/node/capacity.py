@@ -50,6 +50,8 @@ class Capacity:
         self._pending: deque[tuple[int, int]] = deque()
         self._pending_bytes = 0
         self._alarm_until_seconds = 0.0
+        #: The end of the log at the start, until it is applied.
+        self._replay_index: int | None = node.state.log.last_index
 
     def tick(self) -> None:
         """Follow the size of the state, and the room of the voters."""
@@ -57,6 +59,9 @@ class Capacity:
         if self._quota is None:
             return
         size_bytes, now = self._quota.size_bytes(self._applier.state_machine), self._clock.seconds()
+        if self._replay_index is not None and self._has_applied(self._replay_index):
+            self._replay_index = None
+            self._quota.when_replayed(size_bytes)
         if size_bytes >= self._quota.limit_bytes:
             self._alarm_until_seconds = now + QUOTA_ALARM_SECONDS
             name, quota_mib = name_of(self._node_id), self._quota.limit_bytes / _MIB
@@ -64,6 +69,10 @@ class Capacity:
             self._alarms.activate(Alarm(QUOTA_EXCEEDED, (name,), detail))
         elif now >= self._alarm_until_seconds:
             self._alarms.clear(QUOTA_EXCEEDED)
+
+    def _has_applied(self, index: int) -> bool:
+        """Return whether the log is applied up to this index, or to its end if a leader has made it shorter."""
+        return self._applier.applied_id.index >= min(index, self._node.state.log.last_index)
 
     def leadership_changed(self) -> None:
         """Count the entries that a new leader has not applied yet. After a restart, these may be most of the state."""

@@ -100,6 +100,8 @@ class Quota(msgspec.Struct, frozen=True):
     most_growth_bytes: Callable[[bytes], int]
     #: Return whether a command may make this state machine larger.
     may_grow: Callable[[Any, bytes], bool]
+    #: Called once with the size of the state machine, when the log that the node had at its start is applied.
+    when_replayed: Callable[[int], None] = lambda size_bytes: None
 
 
 class Precautions(msgspec.Struct, frozen=True):

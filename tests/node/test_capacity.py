@@ -290,3 +290,44 @@ def test_followers_delay_writes_that_outrun_their_snapshots(names, is_waiting):
         cluster.members[name].background.resume()
     cluster.settle()
     assert ({None}, "node0") == ({outcome.error for outcome in outcomes}, cluster.the_leader().node_id)
+
+
+def restarted_with_report(member):
+    """Start a node that has crashed. Return the list that gets the sizes that it reports after the replay of its log."""
+    sizes = []
+    quota = msgspec.structs.replace(with_quota(50).quota, when_replayed=sizes.append)
+    member.start(precautions=Precautions(quota=quota))
+    return sizes
+
+
+def test_the_size_at_the_start_is_reported_once_after_the_whole_log():
+    """A node applies the end of its log only when it has a leader again."""
+    cluster = Quotas(5, 5, 5)
+    cluster.fill()
+    size_bytes = cluster.the_leader().service.state_machine.size_bytes
+    members = cluster.running()
+    for member in members:
+        member.crash()
+    sizes = restarted_with_report(members[0])
+    cluster.run(1.0)
+    assert members[0].service.state_machine.size_bytes < size_bytes
+    for member in members[1:]:
+        member.start()
+    cluster.run(3.0)
+    assert [size_bytes] == sizes
+
+
+def test_the_size_at_the_start_is_reported_if_a_leader_shortens_the_log():
+    """The index at which the log ended may not be reached for a long time."""
+    cluster = Quotas(50, 50, 50)
+    old = cluster.the_leader()
+    cluster.network.isolate(old.node_id, cluster.members)
+    for number in range(10):
+        Outcome(old.service.submit(set_command(f"lost{number}", "1")))
+    cluster.run(0.1)
+    old.crash()
+    cluster.elect(other_than=old)
+    cluster.network.heal()
+    sizes = restarted_with_report(old)
+    cluster.run(2.0)
+    assert [0] == sizes

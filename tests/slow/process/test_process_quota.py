@@ -130,3 +130,22 @@ def test_nodes_with_little_memory_survive_a_program_that_keeps_writing(cluster):
     assert nodes[1].ask("DELETE", "/v1/kv?prefix=k1/").status == 200
     assert nodes[2].set("new", "1").status == 200
     assert [] == [node.name for node in nodes if "MemoryError" in node.log()]
+
+
+@needs("linux", sys.platform == "linux", "other systems do not enforce ulimit -v")
+def test_a_store_above_the_default_quota_names_a_quota_that_is_enough(cluster):
+    """As after an upgrade from 0.2, which has no quota. The node is killed, so that it has to replay its log."""
+    [node] = cluster.start(1, "--quota-mib", "40")
+    fill(node, b"x" * 1_000_000)
+    node.kill()
+    cluster.twist = ["sh", "-c", 'ulimit -v 409600 && exec "$@"', "sh", *cluster.twist]
+    node.options = ()
+    node.start().wait_for_log(
+        "the store has 40.1 MiB, and the default quota for 400 MiB of memory is 35 MiB, so new keys may be rejected; "
+        "restart with --quota-mib 51,"
+    )
+    node.kill()
+    node.options = ("--quota-mib", "51")
+    node.start().wait_until_started()
+    assert 200 == node.set("new", "1").status
+    assert "default quota" not in node.log_of_process()
