@@ -1,12 +1,18 @@
 """The store adds to a number. It accepts the same values as the clients of hraft 0.2, which may count the same key."""
 
+import re
 import sys
+from unittest.mock import Mock
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from hraft.errors import BadCommand, UpgradeNeeded
 from hraft.feature_level import FEATURE_LEVEL
+from hraft.kv import keyspace
 from hraft.kv.commands import Increment, Put, Set, Transaction, encode_command
+from hraft.kv.counters import number_in
 from hraft.kv.store import KeyValueStore
 
 
@@ -35,6 +41,27 @@ def test_other_values_are_refused(value):
     """Nothing changes, also not by the other operations of the transaction."""
     store, result = increment(value)
     assert ("not_a_number", 1, value) == (result.code, store.revision, store.get(b"n").value)
+
+
+@given(st.lists(st.sampled_from([bytes([byte]) for byte in b" \t\n\r\v\f\x1c\x85\xa0\0+-07_"]), max_size=5).map(b"".join))
+def test_numbers_follow_the_grammar_of_feature_level_2(value):
+    """Another grammar would replay a log to another state."""
+    assert (int(value) if re.fullmatch(rb"\s*[+-]?[0-9]{1,1000}\s*", value) else None) == number_in(value)
+
+
+def test_a_sum_with_too_many_digits_is_stored_and_then_refused():
+    """The manual says so, and logs of feature level 2 depend on it."""
+    store, _ = increment(b"9" * 1000)
+    result = store.apply(3, encode_command(Transaction(then=(Increment(b"n", -1),)), FEATURE_LEVEL))
+    assert "not_a_number" == result.code
+
+
+def test_an_increment_scans_its_value_once(monkeypatch):
+    """A value may have a million spaces, and a transaction 128 increments."""
+    scan = Mock(wraps=number_in)
+    monkeypatch.setattr(keyspace, "number_in", scan)
+    increment(b" 41")
+    scan.assert_called_once_with(b" 41")
 
 
 def test_the_limit_of_digits_of_a_process_does_not_matter():
