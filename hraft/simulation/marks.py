@@ -1,4 +1,4 @@
-"""Coverage marks: rare situations that a simulation run should have met, or it proves less than it seems to (G11).
+"""Coverage marks: rare situations that a simulation run should have met, or it proves less than it seems to.
 
 `Marks` detects most of them as an observer of the nodes. None of them is an error.
 """

@@ -10,6 +10,7 @@ from typing import Any
 from unittest import mock
 
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from hraft import limits
@@ -193,11 +194,11 @@ class LockTests(ClientTestCase):
     def test_holder_that_was_suspended(self) -> None:
         """If the holder was paused, it still believes that it has the lock, but the cluster rejects its writes."""
         first, second = self.locks(2)
+        # The holder's clock stands still, and its timers do not fire, so it does not renew its lease.
+        driver, stopped = first._client._caller.driver, Clock()
+        driver._reactor, driver.seconds = stopped, stopped.seconds
         self.done(first.acquire())
-        lease = first.lease
-        asleep_at = self.cluster.clock.seconds()
-        first._client._caller.seconds = lambda: asleep_at
-        self.cluster.apply(RevokeLease(lease.id))
+        self.cluster.advance(10)
         self.done(second.acquire())
         self.assertTrue(first.is_held)
         self.fails(LockLost, first.put("result", "old"))

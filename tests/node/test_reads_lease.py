@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from types import SimpleNamespace
-from typing import Any
 
 import pytest
 from twisted.internet.defer import Deferred, succeed
@@ -104,61 +103,48 @@ def test_a_lease_read_waits_until_everything_committed_is_applied() -> None:
     assert (read.is_over, read.error, heir.get("x")) == (True, None, "2")
 
 
-def test_age_ignores_a_commit_index_of_a_deposed_leader() -> None:
-    """A deposed leader does not know what its successor has acknowledged, so its commit index proves nothing about that."""
-    clock = Clock()
-    members = Configuration(voters={name: f"{name}:1" for name in ("n1", "n2", "n3")})
-    log = (new_entry(1, 1, EntryKind.CONFIGURATION, configuration=members), new_entry(2, 2, EntryKind.NOOP))
-    node = RaftNode("n1", Settings(), lambda low, high: low, HardState(2), entries=log)
-    applier: Any = SimpleNamespace(applied_id=EntryId(1, 1))
-    responses = iter((Deferred(), succeed(ReadIndex(4))))
-    staleness = Staleness(clock, node, Timing(), LeaderLease(clock, node, Timing()), applier, lambda: next(responses))
+class Follower:
+    """n1 with two entries in its log, in term 2. Its requests for a read index get these responses."""
 
-    def hears(sender: str, message: AppendEntries) -> None:
-        assert node.step(Envelope(sender, "n1", message)) is None
-        staleness.received(sender, message)
+    def __init__(self, *responses):
+        self.clock = clock = Clock()
+        members = Configuration(voters={name: f"{name}:1" for name in ("n1", "n2", "n3")})
+        log = (new_entry(1, 1, EntryKind.CONFIGURATION, configuration=members), new_entry(2, 2, EntryKind.NOOP))
+        self.node = node = RaftNode("n1", Settings(), lambda low, high: low, HardState(2), entries=log)
+        self.applier = SimpleNamespace(applied_id=EntryId(2, 2))
+        lease = LeaderLease(clock, node, Timing())
+        self.staleness = Staleness(clock, node, Timing(), lease, self.applier, iter(responses).__next__)
 
-    # n3 already leads term 3 and has acknowledged entries 3 and 4, but n2 does not know yet.
-    hears("n2", AppendEntries(2, 2, 2, (), 2))
-    # This node is stopped for a moment, so it does not trust the age of the messages that are waiting for it.
-    clock.advance(1.0)
-    hears("n3", AppendEntries(3, 2, 2, (new_entry(3, 3, EntryKind.NOOP),), 3))
-    applier.applied_id = EntryId(3, 3)
-    staleness.tick()
-    assert staleness.age_seconds() is None, "entry 4 is missing"
-    for _ in range(20):
-        clock.advance(0.01)
-        staleness.tick()
-    hears("n3", AppendEntries(3, 3, 3, (new_entry(4, 3, EntryKind.COMMAND, b"{}"),), 4))
-    clock.advance(0.01)
-    assert staleness.age_seconds() is None
-    applier.applied_id = EntryId(3, 4)
-    assert staleness.age_seconds() == pytest.approx(0.01)
+    def receive(self, sender, message):
+        assert self.node.step(Envelope(sender, "n1", message)) is None
+        self.staleness.received(sender, message)
+
+
+def test_age_is_unknown_until_the_read_index_is_applied():
+    """The commit index in a message proves nothing, because the message may be old."""
+    follower = Follower(succeed(ReadIndex(3)))
+    follower.receive("n2", AppendEntries(2, 2, 2, (), 2))
+    assert follower.staleness.age_seconds() is None
+    follower.clock.advance(0.01)
+    follower.receive("n2", AppendEntries(2, 2, 2, (new_entry(3, 2, EntryKind.COMMAND, b"{}"),), 3))
+    follower.clock.advance(0.01)
+    assert follower.staleness.age_seconds() is None
+    follower.applier.applied_id = EntryId(2, 3)
+    assert follower.staleness.age_seconds() == pytest.approx(0.01)
 
 
 def test_a_deposed_leader_does_not_extend_a_proof_of_age():
     """Its last commit index is only applied in the next term, in which more may have been acknowledged before it arrived."""
-    clock = Clock()
-    members = Configuration(voters={name: f"{name}:1" for name in ("n1", "n2", "n3")})
-    log = (new_entry(1, 1, EntryKind.CONFIGURATION, configuration=members), new_entry(2, 2, EntryKind.NOOP))
-    node = RaftNode("n1", Settings(), lambda low, high: low, HardState(2), entries=log)
-    applier = SimpleNamespace(applied_id=EntryId(2, 2))
-    responses = iter((succeed(ReadIndex(2)), Deferred()))
-    staleness = Staleness(clock, node, Timing(), LeaderLease(clock, node, Timing()), applier, lambda: next(responses))
-
-    def hears(sender, message):
-        assert node.step(Envelope(sender, "n1", message)) is None
-        staleness.received(sender, message)
-
-    hears("n2", AppendEntries(2, 2, 2, (), 2))
-    assert 0 == staleness.age_seconds()
-    clock.advance(0.01)
-    hears("n2", AppendEntries(2, 2, 2, (new_entry(3, 2, EntryKind.COMMAND, b"{}"),), 3))
+    follower = Follower(succeed(ReadIndex(2)), Deferred())
+    follower.receive("n2", AppendEntries(2, 2, 2, (), 2))
+    assert 0 == follower.staleness.age_seconds()
+    follower.clock.advance(0.01)
+    follower.receive("n2", AppendEntries(2, 2, 2, (new_entry(3, 2, EntryKind.COMMAND, b"{}"),), 3))
     # After this pause, the message of the new leader does not count, so that of n2 remains the last one.
-    clock.advance(1.0)
-    hears("n3", AppendEntries(3, 3, 2, (new_entry(4, 3, EntryKind.NOOP),), 4))
-    applier.applied_id = EntryId(3, 4)
-    assert staleness.age_seconds() == pytest.approx(1.01)
+    follower.clock.advance(1.0)
+    follower.receive("n3", AppendEntries(3, 3, 2, (new_entry(4, 3, EntryKind.NOOP),), 4))
+    follower.applier.applied_id = EntryId(3, 4)
+    assert follower.staleness.age_seconds() == pytest.approx(1.01)
 
 
 @pytest.mark.parametrize("delay_seconds", [0.0, 3.0])

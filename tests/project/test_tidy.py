@@ -10,6 +10,7 @@ from itertools import chain
 from pathlib import Path
 from typing import NamedTuple
 
+from tests.scenarios import statements
 from tests.support.paths import ROOT
 
 GLANCE_LINES_COUNT = 8
@@ -112,6 +113,18 @@ def test_no_meaningless_names() -> None:
 def test_no_comments_about_unfinished_work() -> None:
     """Unfinished work belongs in an issue."""
     assert [] == [source.path for source in sources("hraft", "tests", "twisted") if UNFINISHED.search(source.text)]
+
+
+def test_scenario_ids_in_the_source_exist():
+    """They stand in parentheses, alone or in a list, as in "(C6)" and "(Section 6.4, R1)"."""
+    known = statements()
+    named = [
+        (source.path, scenario)
+        for source in sources("hraft")
+        for scenario in re.findall(r"(?:\(|[,;] )([A-Z]\d+)(?=[,;)])", source.text)
+    ]
+    assert len(named) > 100
+    assert [] == [f"{path}: {scenario}" for path, scenario in named if scenario not in known]
 
 
 def test_no_machine_paths() -> None:
