@@ -5,7 +5,7 @@ from twisted.internet.defer import fail
 
 from hraft.errors import ProposalDropped, ReadFailed, UpgradeNeeded
 from hraft.feature_level import FEATURE_LEVEL
-from hraft.kv.commands import DeleteRange, GrantLease, Once, Put, Transaction, encode_command
+from hraft.kv.commands import DeleteRange, GrantLease, Once, Put, RaiseRevision, Transaction, encode_command
 from hraft.kv.results import Transacted
 from hraft.kv.store import level_depends_on_state
 from hraft.node.interface import Precautions
@@ -82,3 +82,16 @@ def test_a_new_leader_drops_a_rename_until_it_has_applied_its_log(cluster):
     cluster.run_until(lambda: upgraded.role is Role.LEADER, "the only node with the key leads")
     assert upgraded.service.state_machine.lease(lease) is None
     assert isinstance(cluster.wait_for(upgraded.service.propose(encode_command(rename(lease), 1))).error, ProposalDropped)
+
+
+def test_a_follower_that_has_missed_the_end_of_the_upgrade_catches_up_instead_of_refusing(cluster):
+    for name in ("node0", "node2"):
+        restart_upgraded(cluster.members[name])
+
+    def raised():
+        return [member for member in cluster.running() if member.service.status().configuration.feature_level == FEATURE_LEVEL]
+
+    cluster.run_until(raised, "the leader raises the level")
+    behind = next(member for member in cluster.running() if member not in raised())
+    outcome = cluster.wait_for(behind.service.submit(encode_command(RaiseRevision(100), FEATURE_LEVEL)))
+    assert outcome.error is None
