@@ -153,7 +153,7 @@ def sourced(shell, path, names):
 def test_variables_of_earlier_lines(shell, tmp_path: Path) -> None:
     """They are replaced as a shell does it."""
     path = tmp_path / "x.env"
-    path.write_text("H=db\nE=\nA=pg://${H}/x\nexport B=\"${A} \\\"${E:-1}\\\" ${N:-2}${H:-3}\"\nC='${H}' # \"$H\\n\"\n")
+    path.write_text('H=db\nE=\nA=pg://${H}/x\nexport B="${A} \\"${E:-1}\\" ${N:-2}${H:-3}"\nC=\'${H}\' # "$H\\n"\n')
     found = read(path.read_bytes(), path.name)
     assert b'pg://db/x "1" 2db' == found["B"]
     assert sourced(shell, path, "HEABC") == found
@@ -226,10 +226,11 @@ def test_the_key_of_a_folder() -> None:
 
 
 @pytest.mark.parametrize("kind", ["json", "env", "csv"])
-def test_files_that_a_release_has_exported(kind) -> None:
-    """The three files are the output of `hraft export` of 0.2.0 for the same keys."""
-    expected = {key: value.encode() for key, value in json.loads((FOLDER / "0.2.0/export.json").read_bytes()).items()}
-    assert expected == read((FOLDER / f"0.2.0/export.{kind}").read_bytes(), f"export.{kind}", warnings=[])
+@pytest.mark.parametrize("release", ["0.2.0", "0.3.0"])
+def test_files_that_a_release_has_exported(release, kind) -> None:
+    """The three files are the output of `hraft export` of that release for the same keys."""
+    expected = {key: value.encode() for key, value in json.loads((FOLDER / release / "export.json").read_bytes()).items()}
+    assert expected == read((FOLDER / release / f"export.{kind}").read_bytes(), f"export.{kind}", warnings=[])
 
 
 TEXTS = st.text(st.characters(exclude_categories=("Cs",)), max_size=5) | st.text("'\"\\\t\n =-$,;#01.ae", max_size=5)

@@ -2,6 +2,7 @@
 
 To add a release, enter its commit into RELEASES, and run `python -m tests.releases 0.2.0`. This writes `0.2.0/data.tar.xz`: data
 directories, a backup, the users, and expected.json with what is stored. The code of a release comes from the history of git.
+From 0.2.0 on, the folder also has the output of `hraft export` in each format, for keys that all formats accept.
 
 `test_data.py` and `tests/slow/upgrades` use all of them.
 """
@@ -25,6 +26,8 @@ if TYPE_CHECKING:
     from tests.support.processes import Node
 
 FOLDER = Path(__file__).parent
+#: From feature level 2 on, the keys with a time to live in the data have lived at least this long.
+ELAPSED_SECONDS = 5
 
 
 class Release(NamedTuple):
@@ -32,7 +35,7 @@ class Release(NamedTuple):
     feature_level: int
 
 
-RELEASES = {"0.1.0": Release("6b425c5722b9", 0), "0.2.0": Release("2eed63978d82", 1)}
+RELEASES = {"0.1.0": Release("6b425c5722b9", 0), "0.2.0": Release("2eed63978d82", 1), "0.3.0": Release("15fa11ece959", 2)}
 
 
 def unpack_source(release: str, target: Path) -> Path:

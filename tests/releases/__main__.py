@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from tests.releases import FOLDER, RELEASES, ask, contents, unpack_source
+from tests.releases import ELAPSED_SECONDS, FOLDER, RELEASES, ask, contents, unpack_source
 from tests.support.ports import free_ports
 from tests.support.processes import Node, ProcessCluster, wait_until
 
@@ -46,8 +46,10 @@ class Writer:
         expected["users"] = self._hraft("users", "list", str(self._users), "--json").splitlines()
         self._write_node(expected)
         self._write_ended_lease(expected)
-        if feature_level:
+        if feature_level == 1:
             self._write_renamed(expected)
+        if feature_level >= 2:
+            self._write_level_2(expected)
         (self._folder / "expected.json").write_text(json.dumps(expected, indent=1))
 
     def _write_node(self, expected: dict[str, Any]) -> None:
@@ -170,6 +172,32 @@ class Writer:
         expected["renamed"] = contents(node, self._token)
         node.terminate()
         self._keep(node, "renamed")
+
+    def _write_level_2(self, expected: dict[str, Any]) -> None:
+        """Write the commands of feature level 2 before a snapshot, and again after it. The snapshot has store format 4."""
+        node = self._start("e", "--snapshot-entries", "40")
+        self._ask(node, "POST", "/v1/users", {"user": "eve", "role": "read", "password": PASSWORD})
+        client, expected["level_2_once"] = self._ask(node, "POST", "/v1/sessions")["client"], []
+        for serial, place in enumerate(("snapshot", "log"), 1):
+            self._ask(node, "POST", f"/v1/revision?at_least={serial * 10**12}")
+            puts = [{"put": {"key": f"{place}/{days}", "value": "1", "ttl": YEAR_SECONDS - days * 86400}} for days in range(3)]
+            results = self._ask(node, "POST", "/v1/txn", {"then": puts})["results"]
+            renamed, renewed, _ = (result["put"]["lease"] for result in results)
+            rename = [{"delete": {"key": f"{place}/0"}}, {"put": {"key": f"{place}/renamed", "value": "1", "lease": renamed}}]
+            self._ask(node, "POST", "/v1/txn", {"then": rename})
+            self._ask(node, "POST", f"/v1/leases/{renewed}/keepalive")
+            self._ask(node, "POST", "/v1/txn", {"then": [{"increment": {"key": "large", "by": -(10**30)}}]})
+            path, key = f"/v1/increment/counter?by=5&ttl={YEAR_SECONDS}", f"{client}/{serial}"
+            expected["level_2_once"].append([path, key, ask(node, self._token, "POST", path, once=key)])
+            self._ask(node, "PUT", f"/v1/kv/{place}/expired?ttl={ELAPSED_SECONDS}", "1")
+            wait_until(lambda place=place: ask(node, self._token, "GET", f"/v1/kv/{place}/expired")[0] == 404, "the key expires")
+            while not any((node.directory / "snapshots").glob("*.jsonl")):
+                self._ask(node, "PUT", "/v1/kv/filler", "1")
+        self._ask(node, "POST", "/v3/kv/compaction", {"revision": self._ask(node, "GET", "/v1/status")["revision"]})
+        self._hraft("-e", f"http://{node.http_address}", "backup", str(self._folder / "level_2_backup.jsonl"))
+        expected["level_2"] = contents(node, self._token)
+        node.kill()
+        self._keep(node, "level_2")
 
     def _start(self, name: str, *options: str, join: list[Node] | None = None) -> Node:
         secret = self._cluster.folder / "secret"

@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 from hraft.cli import main
-from tests.releases import RELEASES, ask, contents, unpack_data
+from tests.releases import ELAPSED_SECONDS, RELEASES, ask, contents, unpack_data
 from tests.support.processes import PATIENT, Node, ProcessCluster, wait_until
 
 
@@ -86,3 +86,27 @@ def test_renamed_keys_of_release_2(cluster: ProcessCluster) -> None:
         node.wait_for_log(f"the key b'{name}' had lease")
     assert stored == known(stored, contents(node, expected["token"]))
     assert "eve" in str(ask(node, expected["token"], "GET", "/v1/users"))
+
+
+@pytest.mark.scenario("O15")
+@pytest.mark.parametrize("release", [name for name, release in RELEASES.items() if release.feature_level >= 2])
+def test_counters_times_to_live_and_a_raised_revision_of_a_release_are_kept(cluster: ProcessCluster, release: str) -> None:
+    folder = unpack_data(release, cluster.folder / "data")
+    expected = json.loads((folder / "expected.json").read_text("utf-8"))
+    token, stored = expected["token"], expected["level_2"]
+    assert "valid" in run("log", "verify", str(folder / "level_2"))
+    assert '"store":4' in (folder / "level_2_backup.jsonl").read_text("utf-8")
+    run("restore", str(folder / "level_2_backup.jsonl"), str(folder / "restored"))
+    lines = run("log", "replay", "--json", str(folder / "restored")).splitlines()
+    assert stored["kvs"] == known(stored["kvs"], list(map(json.loads, lines)))
+
+    node = cluster.node("--id", "e", "--auth", f"file:{folder / 'users'}", *PATIENT)
+    node.directory = folder / "level_2"
+    node.start().wait_until_started()
+    for path, key, reply in expected["level_2_once"]:
+        assert reply == known(reply, ask(node, token, "POST", path, once=key))
+    assert stored == known(stored, contents(node, token))
+    assert "eve" in str(ask(node, token, "GET", "/v1/users"))
+    for key in ("snapshot/renamed", "log/renamed"):
+        times = ask(node, token, "GET", f"/v1/ttl/{key}")[1]
+        assert times["remaining"] <= times["ttl"] - ELAPSED_SECONDS + 2, "a new leader adds at most 2 s"
