@@ -33,7 +33,8 @@ def test_commands(cluster: ProcessCluster) -> None:
         assert "remaining(" in etcdctl(address, "lease", "timetolive", lease)
         assert "revoked" in etcdctl(address, "lease", "revoke", lease)
         assert etcdctl(address, "member", "list").count("started") == 3
-        assert "is healthy" in etcdctl(address, "endpoint", "health")
+        # As text, etcdctl 3.4 writes this to stderr.
+        assert '"health":true' in etcdctl(address, "endpoint", "health", "--write-out", "json")
 
 
 def test_the_leader_is_killed(cluster: ProcessCluster) -> None:

@@ -55,4 +55,6 @@ def test_worlds_reach_the_rare_cases() -> None:
     marks: Counter[str] = Counter()
     for seed in range(WORLDS_COUNT):
         marks += played(seed)[1]
+        if all(marks[mark] for mark in RARE):
+            break
     assert [] == [mark for mark in RARE if not marks[mark]], marks
