@@ -14,6 +14,7 @@ from hraft.net.certificates import CLIENT, HOST, SERVER, CertificateFiles
 from hraft.net.tls import LiveCertificates
 from tests.net.tls_doubles import Ends
 from tests.support import certificates
+from tests.support.requirements import needs_program
 
 
 def of_node(certificate: str | None = None, key: str | None = None, secret: str | None = None) -> LiveCertificates:
@@ -56,6 +57,7 @@ def signed_by_openssl(folder: Path, extensions: str) -> certificates.Made:
     return certificates.Made(str(made), str(key), certificates.node("localhost").expires_at)
 
 
+@needs_program("openssl")
 @pytest.mark.parametrize(
     ("extensions", "is_nodes"),
     [

@@ -15,6 +15,7 @@ import pytest
 
 from tests.support.paths import ROOT
 from tests.support.processes import Node, ProcessCluster, wait_until
+from tests.support.requirements import needs_program
 
 PAGE = ROOT / "docs" / "command-line.md"
 
@@ -87,6 +88,7 @@ def test_the_page(cluster: ProcessCluster, shell: Shell) -> None:
 
 
 @pytest.mark.scenario("C7")
+@needs_program("ps", "procps")
 def test_a_command_under_a_lock(cluster: ProcessCluster, shell: Shell) -> None:
     """One holder at a time with increasing fencing tokens, even if the leader is killed;
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import shutil
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -14,6 +13,7 @@ import pytest
 
 import hraft
 from tests.support.browser import DashboardTab, chromium
+from tests.support.etcdctl import needs_etcd
 from tests.support.processes import PATIENT, wait_until
 from tests.support.requirements import needs
 
@@ -87,13 +87,18 @@ def try_every_door(cluster):
     done = run(cluster, node, sys.executable, "-m", "hraft", "--json", "doctor")
     findings = [json.loads(line) for line in done.stdout.splitlines()]
     assert ["problem"] * 3 == [finding["level"] for finding in findings if finding["check"] == "quota"]
-    if shutil.which("etcdctl"):
-        assert "database space exceeded" in run(cluster, node, "etcdctl", "put", "new", "1").stderr
-        assert "alarm:NOSPACE" in run(cluster, node, "etcdctl", "alarm", "list").stdout
     assert [200] * 3 == [node.ask("GET", path).status for path in ("/livez", "/readyz", "/health")]
     assert run(cluster, node, sys.executable, "-m", "hraft", "del", "k/0").returncode == 0
     assert node.set("new", "1").status == 200
     wait_until(lambda: not any(each.ask("GET", "/v1/cluster").json()["alarms"] for each in cluster.nodes), "the alarm ends")
+
+
+@needs_etcd
+def test_etcdctl_reports_a_full_store(cluster):
+    leader, node, _ = cluster.start(3, *PATIENT, "--quota-mib", "1")
+    fill(leader, b"x" * 100_000)
+    assert "database space exceeded" in run(cluster, node, "etcdctl", "put", "new", "1").stderr
+    wait_until(lambda: "alarm:NOSPACE" in run(cluster, node, "etcdctl", "alarm", "list").stdout, "the alarm is listed")
 
 
 def test_the_dashboard_shows_the_size(cluster):
