@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import inspect
 import re
 import sys
@@ -38,6 +39,8 @@ _clean_failure = Failure.cleanFailure
 def pytest_configure() -> None:
     """Release the tracebacks of failures, which pytest-twisted keeps: some tests look for connections that stay in memory."""
     Failure.cleanFailure = _clean_failure  # type: ignore[method-assign]
+    # Thousands of collected tests and the syntax trees of the source make each full garbage collection slow.
+    gc.set_threshold(50_000)
 
 
 def pytest_itemcollected(item: pytest.Function) -> None:

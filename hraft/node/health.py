@@ -24,7 +24,7 @@ DISK_LOOK_SECONDS = 1.0
 #: A node whose state may be older than this is not ready.
 READY_AGE_SECONDS = 10.0
 
-#: tests/project/test_alarms.py tries every request under each kind, and checks that each table of kinds is complete.
+#: tests/slow/simulation/test_alarms.py tries every request under each kind, and checks that each table of kinds is complete.
 AlarmKind: TypeAlias = Literal[
     "disk_full",
     "quota_exceeded",

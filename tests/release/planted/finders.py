@@ -23,13 +23,19 @@ _MEMORY_BYTES = 4 << 30
 #: Test directories by package. Errors in storage may also be found by the node tests with real storage.
 TESTS = {
     "raft": ("raft", "slow/simulation/test_scenarios_reads.py"),
-    "storage": ("storage", "node"),
-    "node": ("node", "slow/simulation/test_scenarios_reads.py"),
+    "storage": ("storage", "node", "slow/simulation/test_snapshot_transfer.py"),
+    "node": (
+        "node",
+        "slow/simulation/test_corruption_check.py",
+        "slow/simulation/test_membership_removal.py",
+        "slow/simulation/test_snapshot_transfer.py",
+        "slow/simulation/test_scenarios_reads.py",
+    ),
     "peers": ("peers",),
-    "kv": ("kv",),
+    "kv": ("kv", "slow/test_snapshot_replicas.py", "slow/upgrades/test_store_releases.py"),
     "etcd": ("etcd",),
     "net": ("net", "peers"),
-    "auth": ("auth",),
+    "auth": ("auth", "slow/test_logins.py"),
     "web": (
         "etcd/test_users_without_leader.py",
         "web/store/test_watch_hub.py",
@@ -38,7 +44,7 @@ TESTS = {
         "web/test_guard_hosts.py",
         "web/test_dashboard.py",
     ),
-    "http": ("web/test_guard.py", "web/test_guard_hosts.py", "http"),
+    "http": ("web/test_guard.py", "web/test_guard_hosts.py", "http", "slow/edges/test_http1.py"),
     "client": (
         "client/test_credentials.py",
         "client/test_retry_unresponsive_nodes.py",

@@ -1,4 +1,4 @@
-# `promtool test rules tests/project/prometheus-alerts.yml`: the cluster `good` is healthy, and must not hide the failures of the others.
+# `promtool test rules tests/slow/prometheus-alerts.yml`: the cluster `good` is healthy, and must not hide the failures of the others.
 rule_files: [../../hraft/deploy/prometheus-alerts.yml]
 evaluation_interval: 1m
 tests:

@@ -158,7 +158,7 @@ def test_other_members_list_an_alarm(kind):
 
 
 def test_every_table_has_every_alarm():
-    """The advice, the alarms of etcd, and the alerts of Prometheus. tests/project/test_runbook.py checks the manual."""
+    """The advice, the alarms of etcd, and the alerts of Prometheus. tests/slow/test_runbook.py checks the manual."""
     alerts = (ROOT / "hraft" / "deploy" / "prometheus-alerts.yml").read_text("utf-8")
     for table in (ADVICE, ALARM_TYPES, re.findall(r'hraft_alarm\{kind="(\w+)"\}', alerts)):
         assert set(KINDS) == set(table)

@@ -10,7 +10,8 @@ from unittest import TestCase
 from hraft import limits
 from hraft.http.http1 import HTTP_CLOSE_TIMEOUT_SECONDS, HTTP_GRACE_SECONDS, REFUSED_LINGER_SECONDS
 from hraft.kv.commands import Set
-from tests.http import test_http1, test_site
+from tests.http import test_site
+from tests.slow.edges import test_http1
 from tests.support import web_doubles
 from tests.support.web_doubles import Served, TlsClient, get
 from tests.web.store import test_hraftd_contract, test_kv
