@@ -18,7 +18,9 @@ from typing import Any, TypeVar, cast
 F = TypeVar("F", bound=Callable[..., Any])
 
 #: Modules that exist no more. Their public names are imported from `hraft`.
-_MODULES = ("assembly", "client.blocking", "credentials", "interfaces", "options", "settings")
+_MODULES = ("assembly", "client.blocking", "client.retry", "credentials", "interfaces", "options", "settings")
+#: The modules that have the names of `hraft.client.retry`.
+_RETRY_MODULES = ("urls", "messages", "clusters", "timeouts", "endpoints", "outcomes", "caller")
 #: Names that have changed, and where they are.
 _NAMES = {
     "Asked": "hraft.testing.PendingResult",
@@ -65,8 +67,12 @@ class _Loader:
 
 def find_name(module: str, name: str) -> Any:
     """Return what an old module had under this name. Raises AttributeError."""
-    place, _, today = _NAMES.get(name, f"hraft.{name}").rpartition(".")
-    if name not in _NAMES and name not in import_module("hraft").__all__:
+    moved = _NAMES.get(name)
+    if module == "hraft.client.retry" and not name.startswith("_"):
+        places = (f"hraft.client.{each}" for each in _RETRY_MODULES)
+        moved = next((f"{place}.{name}" for place in places if hasattr(import_module(place), name)), None)
+    place, _, today = (moved or f"hraft.{name}").rpartition(".")
+    if moved is None and name not in import_module("hraft").__all__:
         raise AttributeError(f"module {module!r} has no attribute {name!r}")
     _warn(f"{module}.{name}", f"is an old name: use {_ADVICE.get(name, f'{place}.{today}')}")
     found = sys.modules[module].__dict__[name] = getattr(import_module(place), today)

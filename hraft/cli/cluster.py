@@ -17,7 +17,7 @@ from hraft.client.blocking_driver import run
 from hraft.client.client import Client
 from hraft.client.errors import ClientError, Forbidden, LoginNeeded, Refused
 from hraft.client.results import ClusterView, Member
-from hraft.client.retry import parse_endpoint
+from hraft.client.urls import parse_endpoint
 from hraft.net.addresses import url_of
 
 T = TypeVar("T")

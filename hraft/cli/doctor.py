@@ -29,8 +29,9 @@ from hraft.cli.unreached_members import has_quorum, indirect, is_online, respons
 from hraft.client.client import Client
 from hraft.client.encoding import read_cluster, read_object
 from hraft.client.errors import ClientError, Forbidden, LoginNeeded
+from hraft.client.messages import Response
 from hraft.client.results import ClusterView
-from hraft.client.retry import Response, parse_endpoint
+from hraft.client.urls import parse_endpoint
 from hraft.errors import BadAddress, DirectoryUnusable, HraftError, in_words
 from hraft.limits import DISK_RESERVE_BYTES, FILES_COUNT, LEASES_COUNT, READY_LAG_ENTRIES_COUNT, SNAPSHOT_ENTRIES_COUNT
 from hraft.net.addresses import Address, is_loopback, parse_address, url_of

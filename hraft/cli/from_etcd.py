@@ -22,10 +22,10 @@ from hraft.cli.key_files.entries import quoted
 from hraft.cli.printing import complain
 from hraft.cli.progress import progress
 from hraft.cli.session import Session, pass_session
-from hraft.client.client import Client, check_success
+from hraft.client.client import Client
 from hraft.client.errors import Forbidden, Refused
+from hraft.client.messages import Request, check_success
 from hraft.client.results import GetDone
-from hraft.client.retry import Request
 from hraft.client.transactions import Delete, Get, Put
 from hraft.errors import HraftError
 from hraft.kv.table import KEY_OVERHEAD_BYTES

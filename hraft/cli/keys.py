@@ -15,8 +15,8 @@ from hraft.cli.printing import Printing, field, shortened, shown
 from hraft.cli.session import NO, Session, pass_session
 from hraft.client.client import Client
 from hraft.client.errors import KeyNotFound
+from hraft.client.messages import Request
 from hraft.client.results import Change, Event, KeyValue
-from hraft.client.retry import Request
 from hraft.errors import HraftError
 from hraft.kv.json_input import check_names, in_utf8
 

@@ -20,6 +20,7 @@ import click
 from hraft import errors, limits
 from hraft.cli.printing import BROKEN_PIPE, Printing, complain, discard
 from hraft.client.blocking_driver import BlockingDriver, run
+from hraft.client.caller import Caller
 from hraft.client.client import Client
 from hraft.client.credentials import Credentials, read_credentials
 from hraft.client.errors import (
@@ -36,7 +37,6 @@ from hraft.client.errors import (
     Refused,
     Unavailable,
 )
-from hraft.client.retry import Caller
 from hraft.client.tls import TlsFiles
 from hraft.errors import BadUserFile, printable
 from hraft.net.secrets import read_secret

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from hraft.client.client import Client
 from hraft.client.encoding import read_object
 from hraft.client.errors import ClientError
+from hraft.client.messages import Request, Response
 from hraft.client.results import ClusterView, Member
-from hraft.client.retry import Request, Response
 from hraft.net.addresses import url_of
 
 #: A member that its leader has not heard from for this time is offline.

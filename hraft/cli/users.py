@@ -22,10 +22,11 @@ from hraft.cli.keys import bytes_of
 from hraft.cli.log import offline
 from hraft.cli.printing import complain, field, shown
 from hraft.cli.session import NO, Session, pass_session
-from hraft.client.client import Client, check_success, decode_write
+from hraft.client.client import Client
 from hraft.client.encoding import read_object
 from hraft.client.errors import KeyNotFound, Refused
-from hraft.client.retry import Request
+from hraft.client.messages import Request, check_success
+from hraft.client.outcomes import decode_write
 from hraft.errors import BadUserFile
 from hraft.kv.users import ROLES, Role, Rule, User, check_name
 from hraft.net.secrets import is_in_quotes, read_secret, visible

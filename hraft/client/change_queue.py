@@ -9,8 +9,8 @@ from threading import Lock
 
 from msgspec.structs import replace
 
+from hraft.client.caller import Caller
 from hraft.client.results import Change, Event
-from hraft.client.retry import Caller
 
 #: When so much has arrived while changes are waiting, they become one. So a callback that hangs does not use up the memory.
 WAITING_BYTES = 32 * 1024 * 1024

@@ -18,18 +18,17 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from hraft import limits
+from hraft.client.calls import Calls
 from hraft.client.change_queue import ChangeQueue
 from hraft.client.encoding import Pair, prefix_query, query_of, read_page
 from hraft.client.errors import BadResponse, ClientError, Closed, Compacted, Refused, Unavailable
+from hraft.client.messages import Request, error_from
 from hraft.client.results import Change, Event, KeyValue, Page
-from hraft.client.retry import Request, error_from
 from hraft.client.transactions import to_bytes
 from hraft.client.watch import Watch
 
 if TYPE_CHECKING:
     from typing_extensions import Self
-
-    from hraft.client.client import Client
 
 #: The pause after the cluster has refused a mirror, which only an operator can change.
 MIRROR_REFUSED_SECONDS = 10.0
@@ -57,7 +56,7 @@ class _Reading(Struct, frozen=True):
 class Follower:
     """What all mirrors have. Subclasses show the copy to the program."""
 
-    def __init__(self, client: Client, prefix: str | bytes, on_change: OnChange | None, start_timeout_seconds: float) -> None:
+    def __init__(self, client: Calls, prefix: str | bytes, on_change: OnChange | None, start_timeout_seconds: float) -> None:
         import_module("logging")  # Otherwise the program would not learn why its content is old.
         self._client = client
         self._caller = client._caller

@@ -12,15 +12,18 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from importlib import import_module
 from types import TracebackType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from hraft.client.encoding import key_path, read_pair
+import msgspec
+
+from hraft.client.calls import Calls
+from hraft.client.clusters import has_same_ids
+from hraft.client.encoding import key_path, read_lease, read_pair
 from hraft.client.errors import ClientError, Closed, KeyNotFound, LeaseLost, LeaseNotFound, Refused
-from hraft.client.retry import Request, error_from, has_same_ids
+from hraft.client.messages import Request, error_from
+from hraft.client.outcomes import decode_write
+from hraft.client.transactions import Ttl, to_seconds
 from hraft.old_names import OldName, lost
-
-if TYPE_CHECKING:
-    from hraft.client.client import Client
 
 #: How long `revoke` waits before it goes on in the background.
 _REVOKE_TIMEOUT_SECONDS = 2.0
@@ -29,7 +32,7 @@ _REVOKE_TIMEOUT_SECONDS = 2.0
 class Lease:
     """A lease. `async with lease:` renews it in the background, and revokes it at the end."""
 
-    def __init__(self, client: Client, lease: int, ttl_seconds: float, granted_at: float) -> None:
+    def __init__(self, client: Calls, lease: int, ttl_seconds: float, granted_at: float) -> None:
         self._client = client
         self._driver = client._caller.driver
         self.id = lease
@@ -219,3 +222,11 @@ class Lease:
             return read_pair(response.body).lease == self.id
         except ClientError as error:
             return not isinstance(error, KeyNotFound)
+
+
+async def grant_lease(client: Calls, ttl_seconds: Ttl) -> Lease:
+    """Return a new lease, which is not renewed yet. Raises LimitReached, and the errors of a write."""
+    sent_at = client._caller.driver.seconds()
+    body = msgspec.json.encode({"ttl": to_seconds(ttl_seconds)})
+    granted = decode_write(await client._write(Request("POST", "/v1/leases", body=body)), read_lease)
+    return Lease(client, granted.lease, granted.ttl_seconds, sent_at)

@@ -11,18 +11,16 @@ only keys that were there when it joined: no key can be added ahead of it.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from hraft import limits
+from hraft.client.calls import Calls
 from hraft.client.errors import Compacted, LeaseLost, Refused
 from hraft.client.leases import Lease
 from hraft.client.results import GetDone, KeyValue, PutDone
 from hraft.client.transactions import Fence, Get, Put, to_bytes
 from hraft.client.watch import DeadlineReached, Watch
 from hraft.lock_keys import read_holder
-
-if TYPE_CHECKING:
-    from hraft.client.client import Client
 
 #: Keys that each read in the transaction of a join returns at most.
 _JOIN_KEYS_COUNT = 200
@@ -46,7 +44,7 @@ def in_order(pairs: Iterable[KeyValue], prefix: bytes) -> list[KeyValue]:
     return sorted((pair for pair in pairs if is_entry(pair, prefix)), key=lambda pair: pair.create_revision)
 
 
-async def read_queue(client: Client, prefix: bytes, end: bytes = b"", keys_only: bool = False) -> tuple[list[KeyValue], int]:
+async def read_queue(client: Calls, prefix: bytes, end: bytes = b"", keys_only: bool = False) -> tuple[list[KeyValue], int]:
     """Return the queue, or its keys before `end`, and a revision after which a watch has all later changes."""
     pairs: list[KeyValue] = []
     after, revision = None, 0
@@ -63,7 +61,7 @@ async def read_queue(client: Client, prefix: bytes, end: bytes = b"", keys_only:
 class QueueEntry:
     """The key of one participant in a queue. `limit` is None if the values of the queue are not those of `LockHolder`."""
 
-    def __init__(self, client: Client, prefix: bytes, lease: Lease, value: bytes, limit: int | None = None) -> None:
+    def __init__(self, client: Calls, prefix: bytes, lease: Lease, value: bytes, limit: int | None = None) -> None:
         self._client = client
         self._prefix = prefix
         self._value = value

@@ -16,14 +16,14 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
 from hraft import limits
+from hraft.client.calls import Calls
 from hraft.client.driver import Latch
 from hraft.client.errors import ClientError, Compacted, LeaseLost, LeaseNotFound, LockLost, LockTimeout
-from hraft.client.leases import Lease
+from hraft.client.leases import Lease, grant_lease
 from hraft.client.lock_queue import QueueEntry, in_order, is_entry, queue_prefix, read_queue
 from hraft.client.results import Change, GetDone, KeyValue, TxnResult
 from hraft.client.transactions import (
@@ -41,9 +41,6 @@ from hraft.client.transactions import (
 )
 from hraft.client.watch import DeadlineReached, Watch
 from hraft.lock_keys import LockHolder, read_holder, write_holder
-
-if TYPE_CHECKING:
-    from hraft.client.client import Client
 
 # --- locks ------------------------------------------------------------------------------------------
 
@@ -79,7 +76,7 @@ class Lock:
 
     def __init__(
         self,
-        client: Client,
+        client: Calls,
         name: str | bytes,
         ttl_seconds: Ttl,
         value: str | bytes = b"",
@@ -172,7 +169,7 @@ class Lock:
         await self.release()  # The lease may have been lost.
         driver = self._client._caller.driver
         deadline = None if timeout_seconds is None else driver.seconds() + timeout_seconds
-        lease = await self._client.lease(self._ttl_seconds)
+        lease = await grant_lease(self._client, self._ttl_seconds)
         try:
             value = self._value if self._describe is None else write_holder(self._describe(), self._limit)
             limit = None if self._describe is None else self._limit
@@ -309,7 +306,7 @@ class Incumbent(Struct, frozen=True):
 class LeaderElection:
     """An election, for candidates and observers."""
 
-    def __init__(self, client: Client, name: str | bytes, ttl_seconds: Ttl) -> None:
+    def __init__(self, client: Calls, name: str | bytes, ttl_seconds: Ttl) -> None:
         self._client = client
         self._name = name
         self._ttl_seconds = ttl_seconds
@@ -365,7 +362,7 @@ class Observation(AsyncIterator["Incumbent | None"]):
     None means that there is no leader.
     """
 
-    def __init__(self, client: Client, name: str | bytes) -> None:
+    def __init__(self, client: Calls, name: str | bytes) -> None:
         self._client = client
         self._prefix = queue_prefix(name, _KIND)
         self._watch: Watch | None = None
@@ -419,7 +416,7 @@ class Observation(AsyncIterator["Incumbent | None"]):
                 self._candidates.pop(event.key, None)
 
 
-async def _entries(client: Client, prefix: bytes) -> dict[bytes, KeyValue]:
+async def _entries(client: Calls, prefix: bytes) -> dict[bytes, KeyValue]:
     return {pair.key: pair for pair in (await read_queue(client, prefix))[0]}
 
 

@@ -6,6 +6,7 @@ from collections.abc import ItemsView, Iterator, KeysView, Mapping, ValuesView
 from copy import copy
 from typing import TYPE_CHECKING, Generic, TypeVar
 
+from hraft.client.calls import Calls
 from hraft.client.change_queue import merged
 from hraft.client.errors import InvalidSettings
 from hraft.client.follower import NOT_BEGUN, Follower, OnChange, Pairs
@@ -14,8 +15,6 @@ from hraft.client.settings import SettingsReader
 
 if TYPE_CHECKING:
     from typing_extensions import Self
-
-    from hraft.client.client import Client
 
 T = TypeVar("T")
 
@@ -67,7 +66,7 @@ class TypedMirror(Follower, Generic[T]):
     """
 
     def __init__(
-        self, client: Client, prefix: str | bytes, model: type[T], on_change: OnChange | None, start_timeout_seconds: float
+        self, client: Calls, prefix: str | bytes, model: type[T], on_change: OnChange | None, start_timeout_seconds: float
     ) -> None:
         super().__init__(client, prefix, on_change, start_timeout_seconds)
         self._reader = SettingsReader(model, self._display_prefix)

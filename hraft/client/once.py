@@ -8,14 +8,11 @@ from __future__ import annotations
 
 import re
 from types import TracebackType
-from typing import TYPE_CHECKING
 
+from hraft.client.calls import Calls
 from hraft.client.errors import LockLost, Refused
 from hraft.client.locks import Lock
 from hraft.client.transactions import Ttl, to_bytes, to_text
-
-if TYPE_CHECKING:
-    from hraft.client.client import Client
 
 _PERIOD_CHARACTERS_COUNT = 200
 _NUMBER = re.compile(r"[0-9]+")
@@ -39,7 +36,7 @@ def _numbers(period: str) -> list[int]:
 class JobRun:
     """The attempt of one client to run a job for a period. `async with` returns whether this client must run it."""
 
-    def __init__(self, client: Client, job: str | bytes, period: str, ttl_seconds: Ttl, timeout_seconds: float | None) -> None:
+    def __init__(self, client: Calls, job: str | bytes, period: str, ttl_seconds: Ttl, timeout_seconds: float | None) -> None:
         name = to_bytes(job, "the name of a job")
         if not name:
             raise ValueError("the name of a job must not be empty")

@@ -16,19 +16,12 @@ from weakref import WeakSet
 from msgspec.structs import replace
 
 from hraft import limits
+from hraft.client.caller import Caller
+from hraft.client.clusters import WRONG_CLUSTER, has_ids, has_same_ids
 from hraft.client.driver import Latch
 from hraft.client.encoding import read_session
 from hraft.client.errors import ClientError, LeaseNotFound, OutcomeUnknown, Unavailable
-from hraft.client.retry import (
-    WRONG_CLUSTER,
-    Caller,
-    Request,
-    Response,
-    error_from,
-    has_ids,
-    has_same_ids,
-    problem_document,
-)
+from hraft.client.messages import Request, Response, error_from, problem_document
 
 #: If the cluster forgets so many new sessions at once, it has too many clients.
 _NEW_SESSIONS_COUNT = 3

@@ -10,10 +10,10 @@ import pytest
 
 from hraft import limits
 from hraft.cli.etcd_source import driver_for, url_of
-from hraft.client.client import KeyCalls
+from hraft.client.calls import Calls
 from hraft.client.driver import INCOMPLETE, ResponseLost
 from hraft.client.errors import Unavailable
-from hraft.client.retry import Response
+from hraft.client.messages import Response
 from hraft.errors import BadAddress
 from hraft.kv.commands import Delete, GrantLease, Set, SetMany, encode_command
 from tests.cli.cli_doubles import run
@@ -75,7 +75,7 @@ class FakeEtcd:
         return {"token": "T"} if self.token_uses_count else {"error": "etcdserver: authentication is not enabled"}
 
 
-class Node(KeyCalls):
+class Node(Calls):
     """A client of one node, whose requests take a second each. `before` is called with each of them."""
 
     def __init__(self, who="admin"):

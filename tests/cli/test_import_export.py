@@ -12,14 +12,14 @@ import pytest
 from hraft.cli.printing import Printing
 from hraft.cli.progress import progress
 from hraft.cli.session import Session
-from hraft.client.client import KeyCalls
+from hraft.client.calls import Calls
 from hraft.client.errors import Compacted, OutcomeUnknown, Refused, Unavailable
-from hraft.client.retry import Response
+from hraft.client.messages import Response
 from tests.cli.cli_doubles import Terminal, run
 from tests.support.users_doubles import EVERYBODY, GuardedSite
 
 
-class Node(KeyCalls):
+class Node(Calls):
     """A client of one node. `before` has what happens before the request with a number: an exception, or a function."""
 
     def __init__(self, who="admin"):

@@ -33,7 +33,7 @@ def test_a_write_that_waits_for_dns_was_not_sent(monkeypatch):
 
     monkeypatch.setattr(DefaultResolver, "resolve", never)
     monkeypatch.setattr(asyncio_client, "CONNECT_TIMEOUT_SECONDS", 0.01)
-    monkeypatch.setattr("hraft.client.retry.pause_seconds", lambda *arguments: 5.0)
+    monkeypatch.setattr("hraft.client.caller.pause_seconds", lambda *arguments: 5.0)
     with pytest.raises(Unavailable, match="timeout while connecting"):
         run(write())
 

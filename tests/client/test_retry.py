@@ -6,14 +6,8 @@ from typing import Any
 
 import pytest
 
-from hraft.client.retry import (
-    CLIENT_FIRST_ATTEMPT_SECONDS,
-    CLIENT_RETRY_LAST_SECONDS,
-    Verdict,
-    attempt_seconds,
-    classify,
-    pause_seconds,
-)
+from hraft.client.outcomes import Verdict, classify
+from hraft.client.timeouts import CLIENT_FIRST_ATTEMPT_SECONDS, CLIENT_RETRY_LAST_SECONDS, attempt_seconds, pause_seconds
 
 FINAL, REDIRECT, LATER, UNKNOWN = Verdict.FINAL, Verdict.REDIRECT, Verdict.RETRY, Verdict.UNKNOWN
 NOT_DONE, MAYBE = {"outcome": "not done"}, {"outcome": "unknown"}

@@ -6,8 +6,9 @@ import pytest
 from twisted.internet.defer import succeed
 from twisted.internet.task import Clock
 
+from hraft.client.endpoints import EndpointList
 from hraft.client.errors import BadResponse, OutcomeUnknown
-from hraft.client.retry import EndpointList, Request
+from hraft.client.messages import Request
 from hraft.kv.commands import Set
 from tests.support.client_calls import client_of, outcome_of
 from tests.support.fake_cluster import FakeCluster, Response

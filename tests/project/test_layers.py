@@ -40,8 +40,6 @@ MAY_IMPORT: dict[str, tuple[str, ...]] = {
     "simulation": (*BASE, "raft", "kv", "storage", "peers.interface", "node", "server.lease_expiry"),
     "testing": ("old_names", "simulation", "server.node_process"),
 }
-#: The imports that may close a cycle, under TYPE_CHECKING only: a client makes leases, locks and mirrors, which use their client.
-CYCLES = {(f"client.{name}", "client.client") for name in ("follower", "leases", "lock_queue", "locks", "mirror", "once")}
 PURE = {"raft", "kv"}
 FORBIDDEN_IN_PURE = {"twisted", "time", "random", "os", "socket", "threading", "datetime", "asyncio", "logging", "uuid"}
 
@@ -127,8 +125,7 @@ def test_no_import_cycles() -> None:
     for module, path in MODULES.items():
         # The package itself imports the public names only for type checkers, and on first use.
         every = _imports(path, with_type_checking=module != "__init__")
-        counted = {name for name in every if (module, name.removeprefix("hraft.")) not in CYCLES}
-        names = {name.removeprefix("hraft.") for name in (*_imports(path, False), *counted) if name.startswith("hraft.")}
+        names = {name.removeprefix("hraft.") for name in every if name.startswith("hraft.")}
         graph[module] = sorted(names - {module})
     done: set[str] = set()
 

@@ -7,8 +7,9 @@ from random import Random
 import msgspec
 
 from hraft.client import encoding
+from hraft.client.endpoints import EndpointList
 from hraft.client.errors import BadResponse
-from hraft.client.retry import EndpointList, parse_endpoint
+from hraft.client.urls import parse_endpoint
 from hraft.errors import BadAddress
 from tests.release.fuzz.target import Target, same
 from tests.release.fuzz.values import value_of

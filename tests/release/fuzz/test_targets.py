@@ -98,7 +98,7 @@ PLANTED: dict[str, tuple[str, Any]] = {
     "requests": ("hraft.web.bodies.bad_body", _raising),
     "bodies": ("hraft.web.bodies.bad_body", _raising),
     "watch": ("hraft.web.store.watch.bad_key", _raising),
-    "client-endpoints": ("hraft.client.retry.BadAddress", KeyError),
+    "client-endpoints": ("hraft.client.urls.BadAddress", KeyError),
     "client-answers": ("hraft.client.encoding.BadResponse", KeyError),
     "users": ("hraft.auth.users.BadUserFile", KeyError),
     "logins": ("hraft.auth.logins.LoginNeeded", KeyError),

@@ -87,7 +87,7 @@ RECIPES = (
     bug(
         "C12a",
         "one attempt can use the whole deadline of a call",
-        "client/retry",
+        "client/caller",
         "if not self._request.is_write or self._request.is_repeatable:",
         "if False:",
         unseen=_NO_CLIENT,
@@ -95,7 +95,7 @@ RECIPES = (
     bug(
         "C12b",
         "a write without a key is repeated although it may have been executed",
-        "client/retry",
+        "client/caller",
         "                if not self._request.is_repeatable:\n",
         "                if False:\n",
         unseen=_NO_CLIENT,

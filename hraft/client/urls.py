@@ -1,0 +1,43 @@
+"""The URLs of nodes, as users write them."""
+
+from __future__ import annotations
+
+import os
+from urllib.parse import urlsplit
+
+from hraft.errors import BadAddress
+from hraft.net.addresses import check_no_user, parse_address, parse_prefix, without_query
+
+
+def default_endpoints() -> str:
+    """Return the endpoints of the environment variable HRAFT_ENDPOINTS, or that of a node with default options."""
+    return os.environ.get("HRAFT_ENDPOINTS") or "http://localhost:11000"
+
+
+def parse_endpoint(text: str) -> str:
+    """Return [scheme://]host[:port][/path] with its scheme and port. Raises BadAddress, TypeError for anything but text."""
+    if not isinstance(text, str):
+        raise TypeError(f"an endpoint must be str, and not {type(text).__name__} {text!r:.80}; write http://host:port")
+    check_no_user(text)
+    text = text.strip()
+    shown = without_query(text)[:100]
+    try:
+        parts = urlsplit(text if "://" in text else f"http://{text}")
+    except ValueError as error:  # For example unbalanced brackets.
+        raise BadAddress(f"bad endpoint {shown!r}: {str(error)[:100]}; write http://host:port") from error
+    if parts.scheme not in ("http", "https"):
+        raise BadAddress(f"bad endpoint {shown!r}: write http://host:port or https://host:port")
+    if not parts.netloc:
+        raise BadAddress(f"bad endpoint {shown!r}: the host is missing: write http://host:port")
+    if parts.query or parts.fragment:
+        raise BadAddress(f"bad endpoint {shown!r}: omit the query: write http://host:port or http://host:port/path")
+    prefix = parse_prefix(text, parts.path)
+    has_port = not parts.netloc.endswith("]") and ":" in parts.netloc
+    netloc = parts.netloc if has_port else f"{parts.netloc}:{443 if parts.scheme == 'https' else 80}"
+    try:
+        return f"{parts.scheme}://{parse_address(netloc).dialable}{prefix}"
+    except BadAddress as error:
+        if "[" not in netloc:
+            raise
+        # Only newer Pythons check the text in brackets in `urlsplit`.
+        raise BadAddress(f"bad endpoint {shown!r}: {error}") from error
