@@ -6,7 +6,7 @@ import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Any, Literal, TypeAlias
-from weakref import WeakSet
+from weakref import WeakKeyDictionary
 
 import msgspec
 from msgspec.structs import replace
@@ -49,6 +49,7 @@ from hraft.client.sessions import Sessions
 from hraft.client.timeouts import CLIENT_FIRST_ATTEMPT_SECONDS
 from hraft.client.transactions import Compare, Comparison, Get, Operation, Put, Ttl, to_bytes, to_integer, to_seconds
 from hraft.client.watch import Watch
+from hraft.lock_keys import LockHolder
 from hraft.old_names import old_arguments
 
 Key: TypeAlias = "str | bytes"
@@ -63,8 +64,10 @@ class Calls:
     def __init__(self, caller: Caller, sessions: Sessions | None) -> None:
         self._caller = caller
         self._sessions = sessions
-        #: Watches that may not have begun. They must not miss the next write.
-        self._new_watches: WeakSet[Watch] = WeakSet()
+        #: Watches that may not have begun. They must not miss the next write. A set would have no repeatable order.
+        self._new_watches: WeakKeyDictionary[Watch, None] = WeakKeyDictionary()
+        #: Describes the holder of a lock in place of the real process, in a simulation.
+        self._this_program: Callable[[str], LockHolder] | None = None
 
     # --- reading ---------------------------------------------------------------------------------
 
@@ -299,7 +302,7 @@ class Calls:
         timeouts = self._caller.timeouts.deadline_seconds if reconnect_timeout_seconds is None else reconnect_timeout_seconds
         watch = Watch(self._caller, query, None if since is None else to_integer(since, "since"), timeouts)
         if since is None and not self._caller.driver.is_blocking:  # A blocking watch is marked at once.
-            self._new_watches.add(watch)
+            self._new_watches[watch] = None
         return watch
 
     async def lease_times(self, lease: int) -> LeaseTimes:
@@ -339,7 +342,7 @@ class Calls:
         if self._new_watches:
             for watch in tuple(self._new_watches):
                 await watch._mark()
-                self._new_watches.discard(watch)
+                self._new_watches.pop(watch, None)
         if self._sessions is None:
             return await self._caller.call(replace(request, is_write=True, is_repeatable=False), deadline)
         return await self._sessions.write(replace(request, is_write=True), deadline)

@@ -93,7 +93,8 @@ class Lock:
         self._ttl_seconds = to_seconds(ttl_seconds)
         self._value = to_bytes(value, "a value")
         #: Describes this program, unless the value is that of a recipe.
-        self._describe = partial(this_program, to_text(description, "description")) if not value and kind == "lock" else None
+        describe = client._this_program or this_program
+        self._describe = partial(describe, to_text(description, "description")) if not value and kind == "lock" else None
         self._limit = to_integer(limit, "limit")
         if not 1 <= self._limit <= limits.LOCK_HOLDERS_COUNT:
             raise ValueError(f"limit must be between 1 and {limits.LOCK_HOLDERS_COUNT}, and not {limit}")

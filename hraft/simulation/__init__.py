@@ -5,5 +5,6 @@ The engine can be read alone, in this order: `process` (time and threads), `disk
 
 - `marks`, `disk_check` and `safety` observe a world, and `checked_world` is a world with all of them.
 - `workload`, `acknowledged_writes` and `probes` are its clients, `random_commands` what they send, and `faults` what goes wrong.
+- `event_loop`, `connections` and `client_driver` run asyncio programs with the real client against the real HTTP API.
 - `final_checks` and `store_check` end a run. `__main__` runs worlds from seeds, and `cluster` is for tests of applications.
 """
