@@ -6,6 +6,7 @@ lease, is a daemon thread.
 
 from __future__ import annotations
 
+import codecs
 import http.client
 import random
 import select
@@ -13,7 +14,7 @@ import socket
 import ssl
 import threading
 from collections.abc import Coroutine, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
 from weakref import ref
@@ -35,9 +36,11 @@ from hraft.client.driver import (
     reason_of,
     response_timeout,
 )
+from hraft.client.forks import NETWORK_SECONDS, delaying_forks, prepare_for_threads
 from hraft.client.tls import TlsFiles
 
 _PIECE_BYTES = 64 * 1024
+_NO_DELAY = nullcontext()
 
 T = TypeVar("T")
 
@@ -60,6 +63,8 @@ class BlockingDriver:
 
     def __init__(self, files: TlsFiles) -> None:
         files.check()
+        for name in ("idna", "punycode"):  # Otherwise the thread of the first look-up would import them.
+            codecs.lookup(name)
         self._files = files
         #: Connections without a request, newest last, for each scheme and host, with the time when they became idle.
         self._idle: dict[str, list[tuple[http.client.HTTPConnection, float]]] = {}
@@ -80,6 +85,7 @@ class BlockingDriver:
         return _Latch()
 
     def start(self, task: BackgroundTask) -> None:
+        prepare_for_threads()
         threading.Thread(target=lambda: run(task()), name="hraft-client", daemon=True).start()
 
     async def send(
@@ -87,10 +93,13 @@ class BlockingDriver:
     ) -> ResponseStream:
         parts = urlsplit(url)
         origin = f"{parts.scheme}://{parts.netloc}"
-        connection = self._idle_connection(origin) or self._connect(parts.scheme, parts.netloc, timeout_seconds)
+        idle = self._idle_connection(origin)
+        connection = idle or self._connect(parts.scheme, parts.netloc, timeout_seconds)
         stream = _ResponseStream(self, origin, connection)
         self._streams[id(stream)] = ref(stream)
-        stream.send(method, url[len(origin) :], headers, body, timeout_seconds)
+        # With TLS 1.3, the end of the handshake arrives with the first response.
+        with delaying_forks(NETWORK_SECONDS) if idle is None and parts.scheme == "https" else _NO_DELAY:
+            stream.send(method, url[len(origin) :], headers, body, timeout_seconds)
         return stream
 
     async def close(self) -> None:
@@ -132,7 +141,9 @@ class BlockingDriver:
         try:
             connection.sock = self._open_socket(connection.host, connection.port, expires_at)
             if scheme == "https":  # Certificates have names without the dot of the root.
-                connection.sock = self._files.context().wrap_socket(connection.sock, server_hostname=connection.host.rstrip("."))
+                context = self._files.context()
+                with delaying_forks(NETWORK_SECONDS):
+                    connection.sock = context.wrap_socket(connection.sock, server_hostname=connection.host.rstrip("."))
         except BaseException as error:
             connection.close()
             if not _is_network_error(error, expires_at):
@@ -153,7 +164,7 @@ class BlockingDriver:
             remaining_seconds = max(0.001, expires_at - self.seconds())
             began_at, share_seconds = self.seconds(), remaining_seconds / (len(lookup.addresses) - tried_count)
             try:
-                opened = socket.create_connection((address, port), share_seconds)
+                opened = _connected_socket(address, port, share_seconds)
             except OSError as failure:
                 if not _is_network_error(failure, began_at + share_seconds):
                     raise
@@ -163,6 +174,20 @@ class BlockingDriver:
                 opened.settimeout(max(0.001, expires_at - self.seconds()))
                 return opened
         raise error
+
+
+def _connected_socket(address: str, port: int, timeout_seconds: float) -> socket.socket:
+    """Like `socket.create_connection`, but a fork waits for the look-up, which takes locks even for an address."""
+    with delaying_forks(NETWORK_SECONDS):
+        family, kind, protocol, _, target = socket.getaddrinfo(address, port, type=socket.SOCK_STREAM)[0]
+    opened = socket.socket(family, kind, protocol)
+    try:
+        opened.settimeout(timeout_seconds)
+        opened.connect(target)
+    except BaseException:
+        opened.close()
+        raise
+    return opened
 
 
 class _Lookup:
@@ -181,7 +206,7 @@ class _Lookup:
             self._run(host)
 
     def _run(self, host: str) -> None:
-        with suppress(OSError, UnicodeError):
+        with suppress(OSError, UnicodeError), delaying_forks(NETWORK_SECONDS):
             self.addresses = [str(found[4][0]) for found in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
         self.done.set()
 
@@ -295,16 +320,27 @@ class _ResponseStream:
 
 
 class _Latch:
-    """See `hraft.client.driver.Latch`."""
+    """See `hraft.client.driver.Latch`. Unlike an Event, it has no shared lock, which a forked child could find held."""
 
     def __init__(self) -> None:
-        self._event = threading.Event()
+        self._is_set = False
+        self._waiting: list[threading.Lock] = []
 
     def is_set(self) -> bool:
-        return self._event.is_set()
+        return self._is_set
 
     def set(self) -> None:
-        self._event.set()
+        self._is_set = True
+        for waiting in self._waiting.copy():
+            with suppress(RuntimeError):  # Another thread has released it.
+                waiting.release()
 
     async def wait(self, timeout_seconds: float) -> None:
-        self._event.wait(timeout_seconds)
+        waiting = threading.Lock()
+        waiting.acquire()
+        self._waiting.append(waiting)
+        try:
+            if not self._is_set and timeout_seconds > 0:
+                waiting.acquire(timeout=timeout_seconds)
+        finally:
+            self._waiting.remove(waiting)

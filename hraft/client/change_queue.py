@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from inspect import isawaitable
 from threading import Lock
 
@@ -58,7 +59,11 @@ class ChangeQueue:
             if self._is_delivering or not self._waiting:
                 return
             self._is_delivering = True
-        self._caller.driver.start(self._deliver)
+        try:
+            self._caller.driver.start(self._deliver)
+        except RuntimeError:  # There are too many threads. The next call tries again.
+            self._is_delivering = False
+            raise
 
     def close(self) -> None:
         """Make no further call."""
@@ -78,7 +83,8 @@ class ChangeQueue:
                     await result
             except Exception:
                 if self._callback is not None:  # Twisted's CancelledError is an Exception.
-                    self._caller.log.write("exception", "%s has failed", self._name)
+                    with suppress(Exception):  # A handler of the log may fail, too.
+                        self._caller.log.write("exception", "%s has failed", self._name)
             except BaseException:  # The next change begins anew.
                 self._is_delivering = False
                 raise

@@ -5,6 +5,8 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterable
 
+from hraft.client.forks import delaying_forks
+
 _QUIET_SECONDS = 60.0
 
 
@@ -28,7 +30,8 @@ class EventLog:
         """
         logging = sys.modules.get("logging")
         if logging is not None and self.is_enabled:
-            getattr(logging.getLogger("hraft"), level)(text, *values)
+            with delaying_forks():
+                getattr(logging.getLogger("hraft"), level)(text, *values)
 
     def failed(self, url: str, reason: str, urls: Iterable[str]) -> None:
         """A node did not serve a request. `urls` are the configured endpoints."""

@@ -8,6 +8,7 @@ each lost connection, the copy is compared with the keys of its revision.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from importlib import import_module
 from itertools import count
 from threading import Lock
@@ -30,7 +31,7 @@ from hraft.client.watch import Watch
 if TYPE_CHECKING:
     from typing_extensions import Self
 
-#: The pause after the cluster has refused a mirror, which only an operator can change.
+#: The pause after the cluster has refused a mirror, which only an operator can change, and after an unexpected error.
 MIRROR_REFUSED_SECONDS = 10.0
 #: A watch that connects within this time after a reading continues it without a comparison. No node restarts so fast.
 _CONTINUED_SECONDS = 0.2
@@ -186,10 +187,30 @@ class Follower:
                 return
             self._is_following = True
         self._caller.background_tasks[self] = self.close
-        self._driver.start(self._follow)
+        try:
+            self._driver.start(self._keep_following)
+        except RuntimeError:  # There are too many threads. The next read of a blocking mirror tries again.
+            self._is_following = False
+            raise
 
-    async def _follow(self) -> None:
-        must_read, read_at = self._pairs is None, self._driver.seconds()
+    async def _keep_following(self) -> None:
+        """Follow until the mirror is closed. After an unexpected error, begin again with all keys."""
+        # In a thread, only a validator or a handler of the log raises SystemExit. In an event loop, a signal handler may.
+        survived = (Exception, SystemExit) if self._driver.is_blocking else (Exception,)
+        must_read = self._pairs is None
+        while not self._stopped.is_set():
+            try:
+                await self._follow(must_read)
+            except survived:
+                if self._stopped.is_set() or self._caller.closed.is_set():  # Twisted's CancelledError is an Exception.
+                    return
+                with suppress(*survived):
+                    self._caller.log.write("exception", "the mirror of %r has failed, and begins again", self._display_prefix)
+            must_read = True
+            await self._stopped.wait(MIRROR_REFUSED_SECONDS)
+
+    async def _follow(self, must_read: bool) -> None:
+        read_at = self._driver.seconds()
         while not self._stopped.is_set():
             try:
                 if must_read:
@@ -228,6 +249,7 @@ class Follower:
             async for change in watch:
                 self._apply(watch, change)
         finally:
+            watch.close()
             self._confirmed_at = max(self._confirmed_at, watch._confirmed_at)
 
     async def _compare(self, watch: Watch) -> None:

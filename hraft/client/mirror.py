@@ -115,9 +115,11 @@ class TypedMirror(Follower, Generic[T]):
         with self._guard:
             logged, reason = self._logged_reason, str(self._error or "")
             self._logged_reason = reason
-        if reason and reason != logged:
-            kept = "has no value" if self._value is None else "keeps its last good value"
-            self._caller.log.write("warning", "the mirror of %r %s: %s", self._display_prefix, kept, reason)
-        elif logged and not reason:
-            self._caller.log.write("info", "the settings under %r are valid again", self._display_prefix)
-        super()._report()
+        try:
+            if reason and reason != logged:
+                kept = "has no value" if self._value is None else "keeps its last good value"
+                self._caller.log.write("warning", "the mirror of %r %s: %s", self._display_prefix, kept, reason)
+            elif logged and not reason:
+                self._caller.log.write("info", "the settings under %r are valid again", self._display_prefix)
+        finally:
+            super()._report()

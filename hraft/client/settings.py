@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import dataclasses
 import re
-import sys
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum
@@ -19,6 +18,7 @@ from typing import Annotated, Any, Final, Generic, Literal, NamedTuple, TypeVar,
 import msgspec
 
 from hraft.client.errors import InvalidSettings
+from hraft.client.forks import delaying_forks
 from hraft.client.results import KeyValue
 
 Model = TypeVar("Model")
@@ -49,10 +49,11 @@ class SettingsReader(Generic[Model]):
     def read(self, pairs: Mapping[str, KeyValue], changed: Collection[str]) -> Model | InvalidSettings:
         """Return the instance, or why there is none. `changed` are the names that are suspect if the reason names no field."""
         values = {name: pair.value for name, pair in pairs.items()}
-        try:
-            return self._convert(_below(self.model, values))
-        except Exception as error:  # The checks of a model may raise anything.
-            path, reason, is_own = _explained(error)
+        with delaying_forks():  # The checks of a model may import modules, and raise anything.
+            try:
+                return self._convert(_below(self.model, values))
+            except Exception as error:
+                path, reason, is_own = _explained(error)
         if is_own:
             reason = _without_values(reason, values)
         return InvalidSettings(tuple(self._prefix + name for name in _suspects(path, reason, values, changed)), reason)
@@ -161,7 +162,7 @@ def _construct(kind: Any, given: object) -> object:
 
 def _validated(model: Any, document: object) -> Any:
     """Convert with pydantic. Values are text, so even a strict model has to convert them."""
-    return sys.modules["pydantic"].TypeAdapter(model).validate_python(document, strict=False)
+    return model.__pydantic_validator__.validate_python(document, strict=False)
 
 
 # --- documents --------------------------------------------------------------------------------------

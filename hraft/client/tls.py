@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+from hraft.client.forks import delaying_forks
 from hraft.errors import CertificateUnusable
 from hraft.net.pem import PEM_FILE_BYTES, certificates_in, key_in
 
@@ -44,7 +45,8 @@ class TlsFiles:
         changed_at = tuple(_changed_at(path) for path in (self.cacert, self.cert, self.key) if path is not None)
         if self._loaded is None or self._loaded[0] != changed_at:
             try:
-                self._loaded = changed_at, self._load()
+                with delaying_forks():
+                    self._loaded = changed_at, self._load()
             except CertificateUnusable:
                 if self._loaded is None:
                     raise

@@ -5,12 +5,14 @@ from __future__ import annotations
 import os
 from dataclasses import dataclass
 from typing import Any
+from unittest.mock import patch
 
 from twisted.internet.defer import Deferred
 
 from hraft import limits
 from hraft.client import change_queue
 from hraft.client.errors import InvalidSettings, LoginNeeded, Unavailable
+from hraft.client.follower import MIRROR_REFUSED_SECONDS
 from hraft.client.mirror import Mirror
 from hraft.client.results import Change
 from hraft.kv.commands import Delete, DeleteRange, Set, SetMany, Transaction
@@ -140,6 +142,34 @@ class MirrorTests(ClientTestCase):
         self.assertEqual({"a": "2", "b": "2", "c": "3"}, texts(mirror))
         release.callback(None)
         self.assertEqual([None], seen[2][1])
+
+    def test_an_unexpected_error_does_not_end_the_mirror(self) -> None:
+        mirror = self.begun()
+        with patch.object(mirror, "_show", side_effect=LookupError("a defect")), self.assertLogs("hraft", "ERROR") as caught:
+            self.cluster.apply(Set(b"flags/a", b"1"))
+        self.assertIn("a defect", caught.output[0])
+        self.cluster.advance(MIRROR_REFUSED_SECONDS)
+        self.assertEqual({"a": "1"}, texts(mirror))
+        self.assertEqual(1, len(self.cluster.streams))
+
+    def test_a_log_that_raises_ends_neither_the_mirror_nor_its_callbacks(self) -> None:
+        seen: list[Change] = []
+        mirror = self.begun(model=Settings, on_change=lambda change: seen.append(change) or 1 / 0)
+        with patch.object(self.client._caller.log, "write", side_effect=OSError("the disk of the log is full")):
+            self.cluster.apply(Set(b"flags/page_size", b"1"))
+            self.cluster.apply(Set(b"flags/page_size", b"wrong"))
+            self.cluster.apply(Set(b"flags/page_size", b"2"))
+            self.cluster.advance(MIRROR_REFUSED_SECONDS)
+        self.assertEqual(Settings(2), mirror.value)
+        self.assertEqual(2, len(seen))
+
+    def test_a_change_is_delivered_later_if_no_thread_can_be_started(self) -> None:
+        seen: list[Change] = []
+        self.begun(on_change=seen.append)
+        with patch.object(self.client._caller.driver, "start", side_effect=RuntimeError("can't start new thread")):
+            self.cluster.apply(Set(b"flags/a", b"1"))
+        self.cluster.advance(MIRROR_REFUSED_SECONDS)
+        self.assertEqual(1, len(seen))
 
     def test_a_callback_that_hangs(self) -> None:
         """The mirror goes on, and the waiting changes become one before they use up the memory."""

@@ -1,0 +1,84 @@
+"""Keeps a fork from copying the work of a client's thread half done.
+
+A child has only the thread that has forked. What another one was doing stays as it was: a module is half imported, or a lock of
+the C library, of OpenSSL or of stderr is held for ever. So what can be foreseen is done before the first thread starts, and a
+fork waits for the rest. This module has no lock, because a child would inherit that, too.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import cache
+from importlib import import_module
+from time import monotonic, sleep
+
+#: How long a fork waits for a look-up or a handshake. One that takes longer waits for the network, and holds no lock.
+NETWORK_SECONDS = 1.0
+#: How long it waits for other work, which may include code of the program.
+_WORK_SECONDS = 10.0
+_LOOK_SECONDS = 0.001
+#: For the log, and what it imports when it first formats a traceback.
+_MODULES = ("logging", "ast", "tokenize", "unicodedata", *(("_suggestions",) if sys.version_info >= (3, 13) else ()))
+
+#: The thread of each piece of work, and until when a fork waits for it.
+_work: dict[object, tuple[int, float]] = {}
+_forking_threads: set[int] = set()
+
+
+@cache
+def prepare_for_threads() -> None:
+    """Import what background threads need. uWSGI forks without the hooks of Python, so it would not wait for them."""
+    for name in _MODULES:
+        import_module(name)
+    # The latest hook runs first. That of `logging` takes a lock which the awaited work may need.
+    _register_hooks()
+
+
+@contextmanager
+def delaying_forks(longest_seconds: float = _WORK_SECONDS) -> Iterator[None]:
+    """Let a fork in another thread wait for the end of the block, but not longer than this after its beginning."""
+    piece, thread = object(), threading.get_ident()
+    may_wait = thread not in _forking_threads and not is_delaying_forks()
+    try:
+        # Each side announces itself before it looks for the other one, so at least one of them notices.
+        _work[piece] = thread, monotonic() + longest_seconds
+        while may_wait and _forking_threads:
+            _work.pop(piece, None)
+            sleep(_LOOK_SECONDS)
+            _work[piece] = thread, monotonic() + longest_seconds
+        yield
+    finally:
+        _work.pop(piece, None)
+
+
+def is_delaying_forks() -> bool:
+    """Return whether this thread is within `delaying_forks`."""
+    return any(thread == threading.get_ident() for thread, _ in _work.copy().values())
+
+
+def _before_fork() -> None:
+    own = threading.get_ident()
+    _forking_threads.add(own)
+    while any(thread != own and monotonic() < until for thread, until in _work.copy().values()):
+        sleep(_LOOK_SECONDS)
+
+
+def _after_fork_in_parent() -> None:
+    _forking_threads.discard(threading.get_ident())
+
+
+def _after_fork_in_child() -> None:
+    _forking_threads.clear()
+    _work.clear()
+
+
+def _register_hooks() -> None:
+    if hasattr(os, "register_at_fork"):
+        os.register_at_fork(before=_before_fork, after_in_parent=_after_fork_in_parent, after_in_child=_after_fork_in_child)
+
+
+_register_hooks()

@@ -1,0 +1,127 @@
+"""A program can fork at any moment, whatever the threads of its client are doing."""
+
+import json
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.preloaded import check_starts, start_node
+from tests.support.requirements import needs_library
+
+KINDS = pytest.mark.parametrize(
+    ("model", "has_tls"), [("dataclass", False), pytest.param("pydantic", True, marks=needs_library("pydantic", "test"))]
+)
+
+
+def output_of(*arguments, environment=None):
+    command = [sys.executable, "-W", "ignore:This process:DeprecationWarning", *arguments]
+    ended = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=100)
+    assert 0 == ended.returncode, ended.stderr
+    return ended.stdout
+
+
+@KINDS
+def test_threads_do_nothing_that_a_child_could_inherit_half_done(cluster, model, has_tls):
+    environment = start_node(cluster, has_tls)
+    if has_tls:
+        environment["HRAFT_CACERT"] = str(shutil.copy(environment["HRAFT_CACERT"], cluster.folder))
+    assert [] == json.loads(output_of(Path(__file__).with_name("forking_program.py"), model, environment=environment))
+
+
+@needs_library("gunicorn")
+@KINDS
+def test_each_worker_of_a_preloaded_server_has_the_settings(cluster, model, has_tls):
+    check_starts(cluster, model, has_tls, starts_count=2)
+
+
+PRELUDE = """
+import os, signal, threading
+from hraft.client import blocking_client, forks
+from hraft.client.blocking_driver import BlockingDriver
+from hraft.client.tls import TlsFiles
+
+def in_child(function):
+    if child := os.fork():
+        assert 0 == os.waitpid(child, 0)[1]
+    else:
+        signal.alarm(20)
+        function()
+        os._exit(0)
+
+def start(function):
+    BlockingDriver(TlsFiles(None, None, None)).start(function)
+
+steps, entered, forking = [], threading.Event(), threading.Event()
+"""
+PROGRAMS = {
+    "a fork waits for work that logs": """
+async def work():
+    with forks.delaying_forks(3600):
+        entered.set()
+        while not forks._forking_threads:
+            pass
+        with forks.delaying_forks():
+            __import__("logging").getLogger("new")  # The hook of logging takes the lock of this.
+        steps.append("done")
+
+start(work)
+entered.wait()
+signal.alarm(20)
+in_child(lambda: steps.index("done"))
+""",
+    "no work begins during a fork": """
+def work():
+    forking.wait()
+    with forks.delaying_forks():
+        steps.append("work")
+
+thread = threading.Thread(target=work)
+thread.start()
+forks._before_fork()
+forks.sleep = lambda seconds: entered.set()
+forking.set()
+assert entered.wait(20)
+steps.append("fork")
+forks._after_fork_in_parent()
+thread.join()
+assert ["fork", "work"] == steps
+""",
+    "work that hangs delays a fork only for its time": """
+async def work():
+    with forks.delaying_forks(0.01):
+        entered.set()
+        forking.wait()
+
+start(work)
+entered.wait()
+signal.alarm(20)
+in_child(lambda: None)
+""",
+    "work may fork": """
+signal.alarm(20)
+with forks.delaying_forks(3600):
+    in_child(lambda: in_child(lambda: None))
+""",
+    "a fork while another thread begins anew after the last one": """
+class Slow(blocking_client.Wrapper):
+    def _after_fork(self):
+        if threading.current_thread().name == "first":
+            entered.set()
+            forking.wait()
+
+slow = Slow(object)
+blocking_client._process_id = 0
+threading.Thread(target=blocking_client._check_process, name="first", daemon=True).start()
+entered.wait()
+os.register_at_fork(after_in_parent=lambda: signal.alarm(20))
+in_child(blocking_client._check_process)
+""",
+}
+
+
+@pytest.mark.parametrize("name", PROGRAMS)
+def test_no_process_hangs_or_sees_half_the_work(name):
+    assert "ended\n" == output_of("-c", f"{PRELUDE}{PROGRAMS[name]}print('ended')")
