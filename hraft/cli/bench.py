@@ -92,12 +92,12 @@ def bench(session: Session, seconds: float, clients: int, reads: bool, value_byt
         from twisted.internet import reactor
 
         view = await client.cluster()
-        endpoint = client._caller.last_url
+        endpoint = session.caller.last_url
         leader = next((member for member in view.members if member.is_leader and member.http_address), None)
         if leader is None:
             raise Unavailable("the cluster has no leader, or its HTTP address is unknown")
         url = url_of(leader.http_address or "")
-        client._caller.check_safe(url)
+        session.caller.check_safe(url)
         try:
             is_reached = (await client.cluster(url)).cluster_id == view.cluster_id
         except (Unavailable, BadResponse):
@@ -108,7 +108,7 @@ def bench(session: Session, seconds: float, clients: int, reads: bool, value_byt
         await client.put(f"{PREFIX}0", "x" * value_bytes)
         try:
             files = CertificateFiles(session.cert, session.key, session.cacert)
-            request = requests(reads, value_bytes, keys_count, client._caller.credentials)
+            request = requests(reads, value_bytes, keys_count, session.caller.credentials)
             return await _measure(reactor, EndpointFactory(reactor, files).endpoint(url), seconds, clients, request)
         finally:
             await client.delete_prefix(PREFIX)

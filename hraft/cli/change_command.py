@@ -61,7 +61,7 @@ def run_for_changes(
                     return
 
     async def body(client: Client) -> int:
-        client._caller.log.is_enabled = not session.printing.is_json
+        session.caller.log.is_enabled = not session.printing.is_json
         logger, handler = logging.getLogger("hraft"), _Complaints()
         logger.setLevel(logging.INFO)
         logger.addHandler(handler)
@@ -181,4 +181,7 @@ class ChangeCommand:
 
     def _start(self, variables: Mapping[str, str]) -> subprocess.Popen[bytes]:
         inherited = {name: text for name, text in os.environ.items() if name not in _VARIABLES}
-        return subprocess.Popen(self._command, env={**inherited, **variables}, stdin=subprocess.PIPE)
+        environment = {**inherited, **variables}
+        return processes.start_program(
+            lambda words: subprocess.Popen(words, env=environment, stdin=subprocess.PIPE), self._command
+        )

@@ -23,21 +23,21 @@ from hraft.net.addresses import url_of
 T = TypeVar("T")
 
 
-async def leaders_view(client: Client, endpoints: str) -> tuple[ClusterView, str]:
+async def leaders_view(client: Client, session: Session) -> tuple[ClusterView, str]:
     """Return the leader's view of the cluster, or that of another node if the leader does not respond, and the URL that sent it.
 
-    Only the leader has the progress of all members, and the members that a removed node reports may be outdated. `endpoints` are
-    the ones on the command line, separated by commas. Raises the errors of the client if no node responds.
+    Only the leader has the progress of all members, and the members that a removed node reports may be outdated, like its
+    opinion that there is no leader. Raises the errors of the client if no node responds.
     """
     first = await client.cluster()
-    first_url = client._caller.last_url
-    if is_fresh(first) or first.leader_id is None:
+    first_url = session.caller.last_url
+    if is_fresh(first):
         return first, first_url
     # The node has just requested the progress from the leader, whose own address may only work between nodes.
-    again = await _asked(client, first_url)
+    again = None if first.leader_id is None else await _asked(client, first_url)
     if again is not None and is_fresh(again) and again.cluster_id == first.cluster_id:
         return again, first_url
-    views: dict[str | None, ClusterView | None] = {}
+    views: dict[str | None, ClusterView | None] = {first_url: first} if first.leader_id is None else {}
 
     async def view_of(url: str | None) -> ClusterView | None:
         # Once for each node, because one that does not respond takes seconds.
@@ -45,14 +45,26 @@ async def leaders_view(client: Client, endpoints: str) -> tuple[ClusterView, str
             views[url] = await _asked(client, url)
         return views[url]
 
-    for url in (_leader_url(first), *filter(str.strip, endpoints.split(","))):
+    for url in (_leader_url(first), *_listed(session)):
         view = await view_of(url)
         if view is not None and not is_fresh(view) and _leader_url(view) is not None:
             url = _leader_url(view)
             view = await view_of(url)
         if url is not None and view is not None and is_fresh(view) and view.cluster_id == first.cluster_id:
             return view, url
-    return await with_contacts(client, first_url, first), first_url
+    others = [(view, url) for url, view in views.items() if url and view is not None and view.cluster_id == first.cluster_id]
+    latest, latest_url = max([(first, first_url), *others], key=lambda each: (each[0].term, each[0].leader_id is not None))
+    return await with_contacts(client, session.caller, latest_url, latest), latest_url
+
+
+async def is_without_leader(client: Client, session: Session) -> bool:
+    """Return whether one of the endpoints responds, and none of them knows a leader."""
+    views = [view for url in _listed(session) if (view := await _asked(client, url)) is not None]
+    return bool(views) and all(view.leader_id is None for view in views)
+
+
+def _listed(session: Session) -> list[str]:
+    return [parse_endpoint(text) for text in session.endpoints.split(",") if text.strip()]
 
 
 def _leader_url(view: ClusterView) -> str | None:
@@ -86,7 +98,7 @@ def status(session: Session, follow: bool, interval_seconds: float) -> None:
             if session.printing.is_terminal and not session.printing.is_json:
                 click.clear()
             _print(session, nodes, clusters)
-            await client._caller.closed.wait(interval_seconds)
+            await session.caller.closed.wait(interval_seconds)
 
     async def once(client: Client) -> tuple[list[dict[str, Any]], set[str]]:
         return await _look(client, session)
@@ -105,9 +117,9 @@ def status(session: Session, follow: bool, interval_seconds: float) -> None:
 
 async def _look(client: Client, session: Session) -> tuple[list[dict[str, Any]], set[str]]:
     """Return the status of all members, and the clusters behind the endpoints; without a cluster view, those of the endpoints."""
-    urls = [parse_endpoint(text) for text in session.endpoints.split(",") if text.strip()]
+    urls = _listed(session)
     try:
-        view, view_url = await leaders_view(client, session.endpoints)
+        view, view_url = await leaders_view(client, session)
     except (LoginNeeded, Forbidden):
         # Authentication failed. Other nodes would return the same error.
         raise
@@ -120,14 +132,14 @@ async def _look(client: Client, session: Session) -> tuple[list[dict[str, Any]],
     answers.update({name: {"id": name, "error": "its HTTP address is unknown"} for name in members if name not in addresses})
     clusters = {view.cluster_id}
     for url in indirect(urls, view):
-        for told in await statuses_behind(client, url, view):
+        for told in await statuses_behind(session.caller, url, view):
             clusters.add(told["cluster_id"])
             name = told["me"]["id"]
             if told["cluster_id"] == view.cluster_id and "error" in answers.get(name, ()):
                 answers[name] = _node(told)
     unreached = [name for name, node in answers.items() if "error" in node]
     if unreached:
-        view = await with_contacts(client, view_url, view, unreached)
+        view = await with_contacts(client, session.caller, view_url, view, unreached)
     for member in view.members:
         if member.node_id in unreached and is_online(member):
             role = "leader" if member.is_leader else "follower"
@@ -284,7 +296,7 @@ def list_members(session: Session) -> None:
     """List the members; exit code 3 if the cluster has no leader."""
 
     async def body(client: Client) -> ClusterView:
-        view, _ = await leaders_view(client, session.endpoints)
+        view, _ = await leaders_view(client, session)
         return view
 
     session.node_timeout_seconds = _NODE_TIMEOUT_SECONDS
@@ -391,7 +403,7 @@ def _change(session: Session, node_id: str | None, change: Callable[[Client], Aw
         try:
             return await change(client)
         except Refused as error:
-            view = await _asked(client, client._caller.last_url) if node_id and error.code == "change_refused" else None
+            view = await _asked(client, session.caller.last_url) if node_id and error.code == "change_refused" else None
             names = [] if view is None else sorted(member.node_id for member in view.members)
             if not names or node_id in names:
                 raise

@@ -26,6 +26,7 @@ from hraft.cli.printing import mebibytes, shown
 from hraft.cli.reactor import run_in_reactor
 from hraft.cli.session import Session, pass_session
 from hraft.cli.unreached_members import has_quorum, indirect, is_online, responses_behind, statuses_behind, with_contacts
+from hraft.client.caller import Caller
 from hraft.client.client import Client
 from hraft.client.encoding import read_cluster, read_object
 from hraft.client.errors import ClientError, Forbidden, LoginNeeded
@@ -107,7 +108,7 @@ class Look:
         return index
 
 
-async def look_at_all(client: Client, endpoints: str, wall: Callable[[], float]) -> list[Look]:
+async def look_at_all(client: Client, caller: Caller, endpoints: str, wall: Callable[[], float]) -> list[Look]:
     """Request the state of the given endpoints, separated by commas, and then of all other members.
 
     `wall` returns the wall clock time. Errors of a node are part of the result. Raises BadAddress for an invalid endpoint.
@@ -115,7 +116,7 @@ async def look_at_all(client: Client, endpoints: str, wall: Callable[[], float])
     named = [parse_endpoint(text.strip()) for text in endpoints.split(",") if text.strip()]
     asked = await _together(client, {url: url for url in named}, wall)
     # Two endpoints may lead to the same node.
-    looks = list({(look.status.get("cluster_id"), look.name): look for look in await _behind(client, asked)}.values())
+    looks = list({(look.status.get("cluster_id"), look.name): look for look in await _behind(caller, asked)}.values())
     there = [look for look in looks if look.view is not None and look.removed_index is None]
     if not there:
         return looks
@@ -128,7 +129,7 @@ async def look_at_all(client: Client, endpoints: str, wall: Callable[[], float])
     looks += await _together(client, more, wall)
     silent = {member.node_id for member in members} - known - missing.keys()
     looks += [Look(node_id, "", "no member that responded has its HTTP address") for node_id in sorted(silent)]
-    return await _with_online(client, looks, main[0])
+    return await _with_online(client, caller, looks, main[0])
 
 
 def _main(there: Sequence[Look]) -> list[Look]:
@@ -137,23 +138,23 @@ def _main(there: Sequence[Look]) -> list[Look]:
     return [look for look in there if look.status["cluster_id"] == largest.status["cluster_id"]]
 
 
-async def _behind(client: Client, asked: Sequence[Look]) -> list[Look]:
+async def _behind(caller: Caller, asked: Sequence[Look]) -> list[Look]:
     """Replace each look through a load balancer, whose parts are from different nodes, with one for each node behind it."""
     looks = []
     for look in asked:
         if look.view is None or not indirect([look.url], look.view):
             looks.append(look)
             continue
-        statuses = await statuses_behind(client, look.url, look.view)
+        statuses = await statuses_behind(caller, look.url, look.view)
         if len(statuses) < 2:
             looks.append(look)
             continue
         views = {look.view.cluster_id: look.view}
-        for response in await responses_behind(client, look.url, "/v1/cluster", look.view):
+        for response in await responses_behind(caller, look.url, "/v1/cluster", look.view):
             view = read_cluster(response.body)
             views[view.cluster_id] = view
         metrics = {}
-        for response in await responses_behind(client, look.url, "/metrics", look.view):
+        for response in await responses_behind(caller, look.url, "/metrics", look.view):
             if sender := _SENDER.search(response.body.decode("utf-8", "replace")):
                 metrics[sender[1]] = _numbers(response)
         for status in statuses:
@@ -163,7 +164,7 @@ async def _behind(client: Client, asked: Sequence[Look]) -> list[Look]:
     return looks
 
 
-async def _with_online(client: Client, looks: Sequence[Look], source: Look) -> list[Look]:
+async def _with_online(client: Client, caller: Caller, looks: Sequence[Look], source: Look) -> list[Look]:
     """Ask the cluster of `source` about the members that have not responded, and mark those that its leader has contact with."""
     assert source.view is not None
     cluster_id = source.status["cluster_id"]
@@ -171,7 +172,7 @@ async def _with_online(client: Client, looks: Sequence[Look], source: Look) -> l
     unreached = [member.node_id for member in source.view.members if member.node_id not in reached]
     if not unreached:
         return list(looks)
-    view = await with_contacts(client, source.url, source.view, unreached)
+    view = await with_contacts(client, caller, source.url, source.view, unreached)
     online = {member.node_id for member in view.members if member.node_id in unreached and is_online(member)}
     # The name of an endpoint that has failed is its URL, so it stays a problem.
     return [
@@ -800,7 +801,7 @@ def doctor(session: Session, directories: tuple[str, ...], quiet: bool, ignored:
 
 
 async def _of_cluster(client: Client, session: Session, is_saved: bool) -> tuple[list[Finding], dict[str, dict[str, Any]]]:
-    looks = await look_at_all(client, session.endpoints, time.time)
+    looks = await look_at_all(client, session.caller, session.endpoints, time.time)
     findings = [*findings_of_cluster(looks), *findings_of_machines(looks, session.credentials is not None, time.time)]
     return findings, await report_of(client, looks) if is_saved else {}
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import sys
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from heapq import heappop, heappush
 from itertools import groupby
 
@@ -53,9 +53,9 @@ def _check_limits(contents: Contents) -> None:
 class _Leases:
     """The copies of the leases. They are renewed between the other requests, because there can be too many for a thread each."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Client, seconds: Callable[[], float]) -> None:
         self._client = client
-        self._seconds = client._caller.driver.seconds
+        self._seconds = seconds
         #: The new ids by those of etcd.
         self.ids: dict[int, int] = {}
         #: A heap of the time of the next renewal, the new id and the time to live.
@@ -90,7 +90,7 @@ class _Copy:
         self._client = client
         self._contents = contents
         self._raises_revision = True
-        self._leases = _Leases(client)
+        self._leases = _Leases(client, session.caller.driver.seconds)
         #: The keys that etcd has created together, oldest first.
         self._groups = [list(group) for _, group in groupby(contents.pairs, lambda pair: pair.create_revision)]
 
@@ -130,7 +130,7 @@ class _Copy:
             return
         try:
             request = Request("POST", "/v1/revision", f"at_least={revision}", body=b"", is_write=True)
-            check_success(await self._client._caller.call(request))
+            check_success(await self._session.caller.call(request))
         except Refused as error:
             if not isinstance(error, Forbidden) and error.code != "upgrade_needed" and error.status != 404:
                 raise

@@ -44,7 +44,7 @@ def keep(session: Session, lease: int, once: bool) -> None:
     """Renew LEASE until Ctrl-C; exit code 6 if it has expired."""
 
     async def body(client: Client) -> None:
-        asked_at = client._caller.driver.seconds()
+        asked_at = session.caller.driver.seconds()
         times = await client.renew(lease)
         _print_times(session, times)
         if not once:

@@ -73,7 +73,9 @@ class Child:
                 signal.signal(number, lambda *_: None)
         # Twisted's spawnProcess would reset ignored signals.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, ()) - _KEYS
-        self._pid = os.posix_spawnp(command[0], command, environment, setsigmask=mask, setsigdef=_IGNORED_BY_PYTHON)
+        self._pid = processes.start_program(
+            lambda words: os.posix_spawnp(words[0], words, environment, setsigmask=mask, setsigdef=_IGNORED_BY_PYTHON), command
+        )
         self._reaper = processes.start_reaper(self._reaped)
         self._watch_lease()
 

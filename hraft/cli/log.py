@@ -16,6 +16,7 @@ from typing import Any, cast
 
 import click
 
+from hraft.cli.cluster import is_without_leader
 from hraft.cli.data_directory import Contents, has_store, held, read_contents, read_store, state_at, verdicts_of
 from hraft.cli.keys import bytes_of
 from hraft.cli.printing import complain, field, output, shown
@@ -23,6 +24,7 @@ from hraft.cli.recovery import planned_recovery
 from hraft.cli.recovery import restore as restored_from
 from hraft.cli.session import NO, Session, pass_session
 from hraft.client.client import Client
+from hraft.client.errors import Unavailable
 from hraft.errors import BadAddress, FormatUnknown, HraftError, LogCorrupted
 from hraft.kv.commands import prefix_end
 from hraft.kv.records import Record
@@ -257,7 +259,14 @@ def _back_up(session: Session, path: str) -> tuple[Snapshot, int]:
     writing = BackupFile(LocalFileSystem(), path)
 
     async def body(client: Client) -> None:
-        await client.snapshot(writing.append)
+        try:
+            await client.snapshot(writing.append)
+        except Unavailable as error:
+            # A node waits for a leader for longer than the client waits for its refusal.
+            if await is_without_leader(client, session):
+                way_out = "start more of its nodes, or if they are lost, use `hraft recover` (docs/recovery.md#quorum-lost)"
+                session.fail(error, f"the cluster has no leader: {way_out}")
+            raise
 
     try:
         session.run(body)

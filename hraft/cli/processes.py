@@ -6,6 +6,7 @@ On Linux that includes all its descendants; elsewhere only the command itself.
 from __future__ import annotations
 
 import ctypes
+import errno
 import os
 import shutil
 import signal
@@ -15,6 +16,7 @@ from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
 from threading import Thread
+from typing import TypeVar
 
 import click
 
@@ -22,12 +24,49 @@ import click
 GRACE_SECONDS = 5.0
 #: Of Linux' prctl(2): orphaned descendants become children of this process instead of init's.
 _PR_SET_CHILD_SUBREAPER = 36
+_HEAD_BYTES = 256
+
+T = TypeVar("T")
 
 
 def check_program(command: tuple[str, ...]) -> None:
-    """Raise UsageError if there is no such program."""
-    if shutil.which(command[0]) is None:
-        raise click.UsageError(f"cannot run {command[0]!r}: program not found")
+    """Raise UsageError, with the reason, if the program certainly cannot be run."""
+    if reason := _obstacle(command[0]):
+        raise click.UsageError(f"cannot run {command[0]!r}: {reason}")
+
+
+def _obstacle(program: str) -> str | None:
+    path = shutil.which(program)
+    if path is None:
+        if os.path.dirname(program) and os.path.isdir(program):
+            return "it is a directory"
+        return "it is not executable; allow that with chmod +x" if shutil.which(program, os.F_OK) else "program not found"
+    line = _first_line(path)
+    words = line[2:].split() if line.startswith(b"#!") and os.name == "posix" else []
+    if not words:
+        return None
+    # After an option, a carriage return is up to the interpreter.
+    names_count = 2 if words[0].endswith(b"/env") else 1
+    if len(words) == names_count and line.endswith(words[-1] + b"\r"):
+        return "its lines end with CRLF, as on Windows; convert them, for example with dos2unix"
+    return None if os.path.exists(words[0]) else f"its interpreter {os.fsdecode(words[0])!r} does not exist"
+
+
+def _first_line(path: str) -> bytes:
+    with suppress(OSError), open(path, "rb") as file:  # A program need not be readable.
+        return file.readline(_HEAD_BYTES).removesuffix(b"\n")
+    return b""
+
+
+def start_program(start: Callable[[tuple[str, ...]], T], command: tuple[str, ...]) -> T:
+    """Return `start(command)`. A script without "#!" is run by /bin/sh, as in a shell or a crontab. Raises OSError."""
+    try:
+        return start(command)
+    except OSError as error:
+        path = shutil.which(command[0])
+        if error.errno != errno.ENOEXEC or os.name != "posix" or path is None or b"\0" in _first_line(path):
+            raise
+    return start(("/bin/sh", "--", path, *command[1:]))
 
 
 def shell_code(code: int) -> int:

@@ -12,7 +12,6 @@ from twisted.internet.error import ReactorNotRunning
 from twisted.python.failure import Failure
 
 from hraft.cli.session import Body, Session, terminating_signals
-from hraft.client.client import Client
 from hraft.client.credentials import Credentials
 from hraft.client.twisted_client import TwistedClient
 
@@ -43,14 +42,14 @@ def run_in_reactor(session: Session, credentials: Credentials | None, body: Body
             key=session.key,
             credentials=credentials,
         ) as client:
-            client._caller.log.is_enabled = False
-            check_silence(client)
+            session.adopt(client)
+            check_silence()
             return await body(client)
 
-    def check_silence(client: Client) -> None:
-        seconds = session.check_silence(client._caller)
+    def check_silence() -> None:
+        seconds = session.check_silence(session.caller)
         if seconds is not None:
-            reactor.callLater(seconds, check_silence, client)
+            reactor.callLater(seconds, check_silence)
 
     def ended(result: Any) -> None:
         outcome.append(result)

@@ -109,6 +109,9 @@ _PASS_CREDENTIALS = "pass --user or --token-file"
 class Session:
     """The context of a subcommand: the global options and the output."""
 
+    #: What the client of the running body calls with: for its clock, its last node, and requests that have no method.
+    caller: Caller
+
     def __init__(
         self,
         printing: Printing,
@@ -159,6 +162,11 @@ class Session:
         self.credentials = credentials
         return runner(self, credentials, body)
 
+    def adopt(self, client: Client) -> None:
+        """Make `caller` that of this client. Each runner calls this before the body."""
+        self.caller = client._caller
+        self.caller.log.is_enabled = False
+
     def check_silence(self, caller: Caller) -> float | None:
         """Print which node does not respond if a call has been waiting for `silence_seconds`.
 
@@ -180,11 +188,13 @@ class Session:
         discard(sys.stdout)
         sys.exit(BROKEN_PIPE)
 
-    def fail(self, error: Exception) -> NoReturn:
-        """Print an error, and exit with its exit code."""
+    def fail(self, error: Exception, advice: str = "") -> NoReturn:
+        """Print an error, and exit with its exit code. `advice` replaces the usual one."""
         code = next((code for kind, code in _EXIT_CODES if isinstance(error, kind)), USAGE)
         detail = " ".join((errors.in_words(error) if isinstance(error, OSError) else str(error)).split())
-        if isinstance(error, (Unavailable, BadResponse)):
+        if advice:
+            detail += f"; {advice}"
+        elif isinstance(error, (Unavailable, BadResponse)):
             detail += f"; {_CHECK_CERTIFICATES if 'certificate' in detail else CHECK_ENDPOINTS}"
         elif isinstance(error, LoginNeeded) and self.credentials is None:
             detail = f"authentication required: {_PASS_CREDENTIALS}"
@@ -211,13 +221,13 @@ def run_blocking(session: Session, credentials: Credentials | None, body: Body) 
         deadline_seconds=session.timeout_seconds,
         credentials=credentials,
     )
-    client._caller.log.is_enabled = False
+    session.adopt(client)
     is_done = Event()
 
     def report_silence() -> None:
-        seconds = session.check_silence(client._caller)
+        seconds = session.check_silence(session.caller)
         while seconds is not None and not is_done.wait(seconds):
-            seconds = session.check_silence(client._caller)
+            seconds = session.check_silence(session.caller)
 
     with _ending_at_signals():
         Thread(target=report_silence, daemon=True).start()

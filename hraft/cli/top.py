@@ -41,7 +41,7 @@ async def _watch(client: Client, session: Session, seconds: int, count: int | No
     number = 0
     while count is None or number < count:
         number += 1
-        nodes, silent = await _ask_all(client, seconds)
+        nodes, silent = await _ask_all(client, session, seconds)
         merged = _merged(nodes)
         if session.printing.is_json:
             session.printing.document({"nodes": len(nodes), "silent": silent, "seconds": seconds, **merged})
@@ -55,13 +55,13 @@ async def _watch(client: Client, session: Session, seconds: int, count: int | No
         session.printing.table(_COLUMNS, _rows(merged, seconds, rows_count))
 
 
-async def _ask_all(client: Client, seconds: int) -> tuple[list[dict[str, Any]], list[str]]:
+async def _ask_all(client: Client, session: Session, seconds: int) -> tuple[list[dict[str, Any]], list[str]]:
     """Return the responses of all members, and the names of those that did not respond at their addresses.
 
     If none does, as behind a load balancer, return the response of one node at the endpoint.
     """
     members = (await client.cluster()).members
-    endpoint = client._caller.last_url
+    endpoint = session.caller.last_url
     asked = [Deferred.fromCoroutine(_ask(client, url_of(each.http_address), seconds)) for each in members if each.http_address]
     answers: Sequence[tuple[bool, Any]] = await DeferredList(asked, consumeErrors=True)
     for error in (failure.value for is_done, failure in answers if not is_done):

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from hraft.client.caller import Caller
 from hraft.client.client import Client
 from hraft.client.encoding import read_object
 from hraft.client.errors import ClientError
@@ -36,13 +37,15 @@ def has_quorum(status: dict[str, Any]) -> bool:
     return status["age_ms"] is not None and status["age_ms"] < 1000 * SILENT_SECONDS
 
 
-async def with_contacts(client: Client, url: str, view: ClusterView, unreached: Collection[str] = ()) -> ClusterView:
+async def with_contacts(
+    client: Client, caller: Caller, url: str, view: ClusterView, unreached: Collection[str] = ()
+) -> ClusterView:
     """Return the view with the leader's contacts, as the node or load balancer at `url` reports them within about a second.
 
     A follower requests them from the leader when it is asked, so it has them the next time. The `unreached` members may have
     stopped a moment ago, so they are only online in the result if the leader has heard from them after this call began.
     """
-    driver = client._caller.driver
+    driver = caller.driver
     began_at = driver.seconds()
     doubted = set(unreached)
     while view.leader_id is not None and (waited_seconds := driver.seconds() - began_at) < SILENT_SECONDS:
@@ -56,7 +59,7 @@ async def with_contacts(client: Client, url: str, view: ClusterView, unreached: 
             doubted = {name for name in unreached if name in contacts and contacts[name] >= waited_seconds - _PAUSE_SECONDS}
             if not doubted:
                 break
-        await client._caller.closed.wait(_PAUSE_SECONDS)
+        await caller.closed.wait(_PAUSE_SECONDS)
     members = (replace(member, last_contact_seconds=None) if member.node_id in doubted else member for member in view.members)
     return replace(view, members=tuple(members))
 
@@ -67,14 +70,14 @@ def indirect(urls: Iterable[str], view: ClusterView) -> list[str]:
     return [url for url in urls if url not in own]
 
 
-async def responses_behind(client: Client, url: str, path: str, view: ClusterView) -> list[Response]:
+async def responses_behind(caller: Caller, url: str, path: str, view: ClusterView) -> list[Response]:
     """Request a path often enough that a load balancer probably passes it to each node, also to those of a second cluster."""
     # A balancer of TCP chooses a node for each connection.
     request = Request("GET", path, headers=(("Connection", "close"),))
     responses = []
     with suppress(ClientError):
         for _ in range(2 * len(view.members) + 4):
-            response = await client._caller.call_node(url, request)
+            response = await caller.call_node(url, request)
             if response.status == 200:
                 responses.append(response)
             elif response.status < 500:
@@ -82,10 +85,10 @@ async def responses_behind(client: Client, url: str, path: str, view: ClusterVie
     return responses
 
 
-async def statuses_behind(client: Client, url: str, view: ClusterView) -> list[dict[str, Any]]:
+async def statuses_behind(caller: Caller, url: str, view: ClusterView) -> list[dict[str, Any]]:
     """Return the status of each node that responds at this URL."""
     found = {}
-    for response in await responses_behind(client, url, "/v1/status", view):
+    for response in await responses_behind(caller, url, "/v1/status", view):
         with suppress(ClientError, KeyError, TypeError):
             status = read_object(response.body)
             found[status["cluster_id"], status["me"]["id"]] = status

@@ -236,7 +236,7 @@ def token(session: Session, file: str | None, name: str, revoke: bool) -> None:
         _change_cluster(session, name, "revoked all tokens of", "DELETE", f"{_path(name)}/tokens")
         return
     if file is None:
-        session.printing.line(session.run(lambda client: _send(client, "POST", f"{_path(name)}/tokens"))["token"])
+        session.printing.line(session.run(lambda _: _send(session, "POST", f"{_path(name)}/tokens"))["token"])
         return
     if revoke:
         _change(file, name, lambda user: replace(user, tokens=()))
@@ -263,7 +263,7 @@ def list_users(session: Session, file: str | None) -> None:
     if file is not None:
         documents = [_document(user) for user in read_users(file).values()]
     else:
-        documents = [_listed(user) for user in session.run(lambda client: _send(client, "GET", "/v1/users"))["users"]]
+        documents = [_listed(user) for user in session.run(lambda _: _send(session, "GET", "/v1/users"))["users"]]
     if printing.is_json:
         for document in documents:
             printing.document(document)
@@ -283,13 +283,13 @@ def import_users(session: Session, file: str) -> None:
     """
     found = read_users(file)
 
-    async def body(client: Client) -> dict[str, str]:
-        present = {user["user"]: user for user in (await _send(client, "GET", "/v1/users"))["users"] if not user["is_in_file"]}
+    async def body(_: Client) -> dict[str, str]:
+        present = {user["user"]: user for user in (await _send(session, "GET", "/v1/users"))["users"] if not user["is_in_file"]}
         for name, user in found.items():
             if name not in present:
                 hashes = {"password_hash": user.password, "token_hashes": user.tokens}
                 document = {"user": name, "role": user.role, "keys": _documents(user.rules), **hashes}
-                await _send(client, "POST", "/v1/users", document)
+                await _send(session, "POST", "/v1/users", document)
                 session.printing.line(f"added {name}")
         return {name: present[name]["hash"] for name in found if name in present}
 
@@ -310,12 +310,12 @@ def _path(name: str) -> str:
     return f"/v1/users/{quote(name, safe='')}"
 
 
-async def _send(client: Client, method: str, path: str, document: object = None) -> dict[str, Any]:
+async def _send(session: Session, method: str, path: str, document: object = None) -> dict[str, Any]:
     """Send a request once, unless it was certainly not carried out, and return the response."""
     body = None if document is None else msgspec.json.encode(document)
     request = Request(method, path, body=body, is_write=method != "GET", is_repeatable=method == "GET")
     try:
-        return decode_write(check_success(await client._caller.call(request)), read_object)
+        return decode_write(check_success(await session.caller.call(request)), read_object)
     except Refused as error:
         if error.code != "user_not_found":
             raise
@@ -324,7 +324,7 @@ async def _send(client: Client, method: str, path: str, document: object = None)
 
 def _cluster_user(session: Session, name: str) -> dict[str, Any]:
     """Return the document of a user of the cluster; an empty one if there is none."""
-    listed = session.run(lambda client: _send(client, "GET", "/v1/users"))["users"]
+    listed = session.run(lambda _: _send(session, "GET", "/v1/users"))["users"]
     return next((user for user in listed if user["user"] == name and not user["is_in_file"]), {})
 
 
@@ -339,15 +339,15 @@ def _change_cluster(
 ) -> None:
     """Change a user of the cluster, and print what was done. With `has_password`, read the new password."""
 
-    async def body(client: Client) -> dict[str, Any]:
+    async def body(_: Client) -> dict[str, Any]:
         if not has_password:
-            return await _send(client, method, path, document)
+            return await _send(session, method, path, document)
         # An admin changes passwords at the path of the user, and everybody else only the own one.
-        is_own = method == "PATCH" and (await _send(client, "GET", "/v1/user"))["user"] == name
+        is_own = method == "PATCH" and (await _send(session, "GET", "/v1/user"))["user"] == name
         password = _password_field(_new_password(name, None))
         if is_own:
-            return await _send(client, "PUT", "/v1/user/password", password)
-        return await _send(client, method, path, {**(document or {}), **password})
+            return await _send(session, "PUT", "/v1/user/password", password)
+        return await _send(session, method, path, {**(document or {}), **password})
 
     changed = session.run(body)
     session.printing.line(f"{done} {name}")

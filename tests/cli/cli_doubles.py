@@ -108,6 +108,7 @@ class DoubleSession(Session):
     def __init__(self, client: Any, printing: Printing) -> None:
         super().__init__(printing, "http://a:1,http://b:2", 5.0)
         self.client = client
+        self.caller = getattr(client, "_caller", None)
 
     def outcome_of(self, body: Body, runner: Runner) -> Any:
         done: list[Any] = []

@@ -67,6 +67,18 @@ class ClusterTests(TestCase):
             _, out = run(client, command)
             self.assertEqual(["n0"], [line.split()[0] for line in out.splitlines()], command)
 
+    def test_a_removed_node_without_a_leader_does_not_speak_for_the_cluster(self) -> None:
+        past = ClusterView("c", 4, None, self.VIEW.members[1:])
+        result, out = run(Seen({None: past, "http://a:1": past, "http://b:2": OWN}), "members")
+        self.assertEqual(0, result.exit_code)
+        self.assertEqual("n0\tleader\ta:1\ta:2\t0\t0.0 s\n", out)
+
+    def test_the_latest_view_is_listed_if_the_leader_is_out_of_reach(self) -> None:
+        past = ClusterView("c", 3, None, self.VIEW.members[1:])
+        result, out = run(Seen({None: past, "http://a:1": past, "http://b:2": self.VIEW}), "members")
+        self.assertEqual(0, result.exit_code)
+        self.assertEqual(3, len(out.splitlines()))
+
     def test_members_while_the_leader_is_silent(self) -> None:
         """What the others say of who belongs is still of use."""
         result, out = run(Seen({None: self.VIEW}), "members")

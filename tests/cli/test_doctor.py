@@ -16,7 +16,7 @@ from hraft.cli.doctor import Finding, Level, Look, findings_of_cluster, findings
 from hraft.client.results import ClusterView
 from hraft.client.twisted_client import TwistedClient
 from hraft.storage.directory import DataDirectory, Identity
-from tests.cli.cli_doubles import run
+from tests.cli.cli_doubles import DoubleCaller, run
 from tests.support.doctor_doubles import METRICS, NAMES, Nodes, member, status, view
 
 NOW = 1_800_000_000.0
@@ -288,7 +288,9 @@ class CommandTests(TestCase):
     def test_one_node_by_two_names(self) -> None:
         """Is one, and one that was named without a scheme is asked as ever."""
         looks: list[Look] = []
-        coroutine = look_at_all(cast(TwistedClient, Nodes()), "10.0.0.1:11000, http://10.0.0.1:11000,http://a:1", lambda: 0.0)
+        coroutine = look_at_all(
+            cast(TwistedClient, Nodes()), DoubleCaller(), "10.0.0.1:11000, http://10.0.0.1:11000,http://a:1", lambda: 0.0
+        )
         Deferred.fromCoroutine(coroutine).addCallback(looks.extend)
         self.assertEqual([("n1", METRICS), ("n2", METRICS), ("n3", METRICS)], [(look.name, look.metrics) for look in looks])
         self.assertTrue(all(look.url.startswith("http://") for look in looks))

@@ -8,12 +8,13 @@ import gzip
 import json
 import lzma
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 import pytest
 
 from hraft.client.errors import Unavailable
+from hraft.client.results import ClusterView
 from hraft.kv.store import KeyValueStore
 from hraft.raft.types import Configuration, Snapshot
 from hraft.storage.snapshots import encode
@@ -26,9 +27,15 @@ WHOLE = b"".join(encode(SNAPSHOT, "c1", KeyValueStore().snapshot()))
 class BackupClient:
     """A client whose cluster gives these bytes, and then fails or not."""
 
-    def __init__(self, data: bytes, error: Exception | None = None) -> None:
+    def __init__(self, data: bytes, error: Exception | None = None, leaders: Mapping[str, str | None] | None = None) -> None:
         self.data = data
         self.error = error
+        self.leaders = leaders or {}
+
+    async def cluster(self, url: str) -> ClusterView:
+        if url not in self.leaders:
+            raise Unavailable(f"{url}: connection refused")
+        return ClusterView("c1", 4, self.leaders[url], ())
 
     async def snapshot(self, write: Callable[[bytes], object]) -> None:
         for begin in range(0, len(self.data), 40):
@@ -61,6 +68,22 @@ def test_the_last_good_one_stays(tmp_path: Path, client: BackupClient, code: int
     result, _ = run(client, "backup", str(tmp_path / "b"))
     assert (code, 1) == (result.exit_code, result.stderr.count("\n"))
     assert (b"the last good one", ["b"]) == ((tmp_path / "b").read_bytes(), os.listdir(tmp_path))
+
+
+@pytest.mark.parametrize(
+    ("leaders", "advice"),
+    [
+        ({"http://b:2": None}, "`hraft recover`"),
+        ({"http://a:1": None, "http://b:2": "n1"}, "check --endpoints"),
+        ({}, "check --endpoints"),
+    ],
+    ids=["no majority", "one node is cut off", "no node runs"],
+)
+def test_the_advice_fits_the_state_of_the_cluster(tmp_path: Path, leaders: dict[str, str | None], advice: str) -> None:
+    result, _ = run(BackupClient(b"", Unavailable("no response"), leaders), "backup", str(tmp_path / "b"))
+    assert 3 == result.exit_code
+    assert advice in result.stderr
+    assert ("--endpoints" in result.stderr) != ("has no leader" in result.stderr)
 
 
 def test_a_backup_that_could_not_be_restored(tmp_path: Path) -> None:
