@@ -10,9 +10,9 @@ import sys
 import time
 import traceback
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from functools import cache
 from multiprocessing import get_context
 from typing import TextIO
@@ -20,10 +20,14 @@ from typing import TextIO
 from twisted.logger import globalLogBeginner
 
 from hraft.simulation.checked_world import CheckedWorld
+from hraft.simulation.clients import marks as client_marks
+from hraft.simulation.clients import run as client_worlds
+from hraft.simulation.clients.plan import Plan, draw_plan
 from hraft.simulation.faults import HEALTHY_NETWORK, FaultInjector
 from hraft.simulation.final_checks import check_end
 from hraft.simulation.marks import NAMES
-from hraft.simulation.shape import ALL_KINDS, WORLD_SECONDS, Selection, Shape
+from hraft.simulation.result import WorldResult
+from hraft.simulation.shape import ALL_KINDS, WORLD_SECONDS, Selection
 from hraft.simulation.trace import Violation
 from hraft.simulation.workload import Workload
 
@@ -33,29 +37,11 @@ EXIT_USAGE = 64
 SEEDS_FOR_ALL_MARKS_COUNT = 200
 #: The interval between progress lines if the output is not a terminal.
 PROGRESS_INTERVAL_SECONDS = 60.0
+#: The value of --clients without a count.
+_REAL_CLIENTS = object()
 
 
 # --- one world --------------------------------------------------------------------------------------
-
-
-@dataclass(frozen=True, slots=True)
-class WorldResult:
-    """The result of one world. `rule` names the rule that was broken; it is empty if all checks have passed."""
-
-    selection: Selection
-    shape: Shape
-    rule: str = ""
-    detail: str = ""
-    last_events: str = ""
-    trace_hash: str = ""
-    seconds: float = 0.0
-    events_count: int = 0
-    acknowledged_count: int = 0
-    marks: Mapping[str, int] = field(default_factory=dict)
-
-    @property
-    def passed(self) -> bool:
-        return not self.rule
 
 
 def run(selection: Selection) -> WorldResult:
@@ -93,10 +79,10 @@ def run(selection: Selection) -> WorldResult:
     )
 
 
-def run_quietly(selection: Selection) -> WorldResult:
+def run_quietly(selection: Selection | Plan) -> WorldResult:
     """Run one world without the log output of its nodes."""
     _discard_logs()
-    return run(selection)
+    return client_worlds.run(selection) if isinstance(selection, Plan) else run(selection)
 
 
 @cache
@@ -145,6 +131,7 @@ def shrink(
 def _smaller(failure: WorldResult) -> Iterator[Selection]:
     """Yield selections that are one step smaller, beginning with the largest steps."""
     selection, shape = failure.selection, failure.shape
+    assert isinstance(selection, Selection)
     if selection.seconds > _SHORTEST_SECONDS:
         yield replace(selection, seconds=max(_SHORTEST_SECONDS, round(selection.seconds / 2, 1)))
     for nodes_count in range(1, shape.nodes_count):
@@ -182,13 +169,22 @@ def parser() -> argparse.ArgumentParser:
         "--shrink", action="store_true", help="after a failure, search for a smaller world that fails the same way"
     )
     options.add_argument("--nodes", type=int, metavar="COUNT", help="override the number of nodes")
-    options.add_argument("--clients", type=int, metavar="COUNT", help="override the number of clients")
+    options.add_argument(
+        "--clients",
+        type=int,
+        nargs="?",
+        const=_REAL_CLIENTS,
+        metavar="COUNT",
+        help="run worlds with real clients and the HTTP API; with COUNT, override the number of clients of the other worlds",
+    )
     options.add_argument("--faults", metavar="KIND,...", help=f"allow only these faults: none, or some of {', '.join(ALL_KINDS)}")
     return options
 
 
-def selection_for(seed: int, options: argparse.Namespace) -> Selection:
+def selection_for(seed: int, options: argparse.Namespace) -> Selection | Plan:
     """Return the selection of a seed with the overrides of the command line."""
+    if options.clients is _REAL_CLIENTS:
+        return draw_plan(seed)
     kinds = options.faults and tuple(kind for kind in options.faults.split(",") if kind != "none")
     return Selection(seed, options.seconds, options.nodes, options.clients, kinds)
 
@@ -199,6 +195,9 @@ def main(arguments: Sequence[str] | None = None, out: TextIO = sys.stdout) -> in
     unknown = set((options.faults or "none").split(",")) - {*ALL_KINDS, "none"}
     if unknown:
         out.write(f"unknown fault: {', '.join(sorted(unknown))} (choose from {', '.join(ALL_KINDS)})\n")
+        return EXIT_USAGE
+    if options.clients is _REAL_CLIENTS and (options.nodes, options.faults, options.seconds) != (None, None, WORLD_SECONDS):
+        out.write("worlds with real clients take no --nodes, --faults or --seconds: use --shrink for a smaller one\n")
         return EXIT_USAGE
     if options.seed is not None:
         return _run_one(options, out)
@@ -218,7 +217,7 @@ def _run_one(options: argparse.Namespace, out: TextIO) -> int:
 
 def _run_many(options: argparse.Namespace, out: TextIO) -> int:
     begin = time.monotonic()
-    summary, progress_at = Summary(), 0.0
+    summary, progress_at = Summary(client_marks.NAMES if options.clients is _REAL_CLIENTS else NAMES), 0.0
     for result in _results(options, begin):
         failure = summary.add(result)
         if failure is not None:
@@ -265,15 +264,19 @@ def _shrink(failure: WorldResult, out: TextIO) -> None:
         out.write(_line(result) + "\n")
         out.flush()
 
-    out.write(failure_text(shrink(failure, run_quietly, report=report)))
+    if isinstance(failure.selection, Plan):
+        out.write(failure_text(client_worlds.shrink(failure, run_quietly, report)))
+    else:
+        out.write(failure_text(shrink(failure, run_quietly, report=report)))
 
 
 def _line(result: WorldResult) -> str:
-    shape = result.shape
+    shape, selection = result.shape, result.selection
+    contents = selection.describe() if isinstance(selection, Plan) else f"faults: {', '.join(shape.kinds) or 'none'}"
     return (
         f"seed {shape.seed}: {result.rule or 'passed'}; {shape.nodes_count} nodes, {result.seconds:.1f} s, "
         f"{result.events_count} events, {result.acknowledged_count} acknowledged writes, {len(result.marks)} marks, "
-        f"trace {result.trace_hash}; faults: {', '.join(shape.kinds) or 'none'}"
+        f"trace {result.trace_hash}; {contents}"
     )
 
 
@@ -286,9 +289,10 @@ def failure_text(result: WorldResult) -> str:
 
 
 class Summary:
-    """The results of many worlds."""
+    """The results of many worlds, which should reach the coverage marks `names`."""
 
-    def __init__(self) -> None:
+    def __init__(self, names: Sequence[str] = NAMES) -> None:
+        self._names = names
         self.worlds_count = 0
         #: By seed, to compare both runs of the same seed (X5).
         self._trace_hashes: dict[int, str] = {}
@@ -325,13 +329,13 @@ class Summary:
 
     @property
     def missed_marks(self) -> list[str]:
-        return [name for name in NAMES if name not in self.marks]
+        return [name for name in self._names if name not in self.marks]
 
     def progress(self, real_seconds: float) -> str:
         """Return the progress as one line."""
         speed = self.seconds / max(real_seconds, 1e-9)
         failed = f"{len(self.failures)} failed" if self.failures else "none failed"
-        marks = f"{len(NAMES) - len(self.missed_marks)} of {len(NAMES)} marks"
+        marks = f"{len(self._names) - len(self.missed_marks)} of {len(self._names)} marks"
         return (
             f"{self.worlds_count} worlds, {failed}, {self.seconds / 3600:.1f} simulated hours, {speed:.0f} x real time, {marks} "
         )

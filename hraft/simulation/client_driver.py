@@ -204,7 +204,7 @@ class _Stream:
         self._pieces: deque[bytes] = deque()
         self._is_complete = self._is_released = False
         self._changed = _Latch(loop)
-        self._parser = HttpResponseParser(self)  # type: ignore[arg-type]
+        self._parser = HttpResponseParser(self)
         connection.receiver = self._received
 
     async def wait_for_headers(self, deadline: float, timeout_reason: str) -> None:

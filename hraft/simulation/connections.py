@@ -50,6 +50,10 @@ class Routes:
         """Return how long a packet takes that is sent now, in either direction."""
         return self.random.uniform(0.0002, 0.003)
 
+    def work_seconds(self, node: SimulatedNode) -> float:
+        """Return by how much a node that is too busy delays the bytes that it sends now."""
+        return 0.0
+
     def is_cut(self, client: str, node: SimulatedNode) -> bool:
         """Return whether no packet gets through now. TCP repeats them, so they arrive after the cut.
 
@@ -57,8 +61,8 @@ class Routes:
         """
         return False
 
-    def fate(self, connection: Connection) -> Fate:
-        """Return what happens to bytes that are sent now, in either direction."""
+    def fate(self, connection: Connection, is_response: bool) -> Fate:
+        """Return what happens to bytes that are sent now, by the node or by the client."""
         return Fate.ARRIVE
 
 
@@ -116,8 +120,8 @@ class _Direction:
         self._clock = routes.world.clock
         self._packets: deque[tuple[float, bytes]] = deque()
 
-    def send(self, data: bytes) -> None:
-        delay_seconds = self._routes.delay_seconds(self._connection.client, self._connection.node)
+    def send(self, data: bytes, work_seconds: float = 0.0) -> None:
+        delay_seconds = work_seconds + self._routes.delay_seconds(self._connection.client, self._connection.node)
         self._packets.append((self._clock.now + delay_seconds, data))
         if len(self._packets) == 1:
             self._clock.callLater(delay_seconds, self._arrive)
@@ -168,9 +172,10 @@ class Connection:
         self._to_node.send(b"")
 
     def _carry(self, direction: _Direction, data: bytes) -> None:
-        fate = self._servers.routes.fate(self)
+        routes, is_response = self._servers.routes, direction is self._to_client
+        fate = routes.fate(self, is_response)
         if fate is Fate.ARRIVE:
-            direction.send(data)
+            direction.send(data, routes.work_seconds(self.node) if is_response else 0.0)
         elif fate is Fate.RESET:
             self.reset()
         else:

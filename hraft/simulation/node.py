@@ -21,7 +21,7 @@ from hraft.kv.results import decode_result, encode_result
 from hraft.kv.store import KeyValueStore
 from hraft.node import NodeService
 from hraft.node.environment import Environment
-from hraft.node.interface import Precautions, StateMachine
+from hraft.node.interface import Precautions, Quota, StateMachine
 from hraft.node.runtime import NodeRuntime
 from hraft.peers.interface import ChunkEnvelope, PeerIdentity, PeerRequest
 from hraft.raft.node import RaftNode
@@ -115,6 +115,9 @@ class Platform:
     def __init__(self, shape: Shape, application: Application) -> None:
         self.shape = shape
         self.application = application
+        #: For nodes that start from now on.
+        self.cluster_id = CLUSTER_ID
+        self.quota: Quota | None = None
         self.clock = VirtualClock()
         self.trace = Trace(self.clock)
         self.network = Network(self.clock, self.stream("network"), shape.messages)
@@ -357,7 +360,10 @@ class SimulatedNode:
     def _new_instance(self, bootstrap: bool) -> Instance:
         world, shape = self.world, self.world.shape
         process = Process(world.clock, self.node_id, self.clock_rate)
-        identity = PeerIdentity(CLUSTER_ID, self.node_id, self.http_address, feature_level=self.feature_level)
+        quota_bytes = None if world.quota is None else world.quota.limit_bytes
+        identity = PeerIdentity(
+            world.cluster_id, self.node_id, self.http_address, feature_level=self.feature_level, quota_bytes=quota_bytes
+        )
         transport = ObservedTransport(self, identity, process)
         writer = DiskThread(world.clock, process, self._disk_latency, self._is_immediate_save)
         background = DiskThread(world.clock, process, self._disk_latency, job_seconds=lambda: world.job_seconds(self._random))
@@ -369,7 +375,7 @@ class SimulatedNode:
         environment = Environment(
             clock=process,
             node_id=self.node_id,
-            cluster_id=CLUSTER_ID,
+            cluster_id=world.cluster_id,
             raft_address=self.address,
             http_address=self.http_address,
             storage=ObservedStorage(self),
@@ -382,7 +388,7 @@ class SimulatedNode:
             halt=partial(self._halted, process),
             timing=shape.timing,
             snapshot_policy=shape.snapshot_policy,
-            precautions=Precautions(shape.check_interval_seconds),
+            precautions=Precautions(shape.check_interval_seconds, quota=world.quota),
             feature_level=self.feature_level,
         )
         service = NodeService(
@@ -492,7 +498,7 @@ class ObservedStorage(Storage):
 
     def __init__(self, node: SimulatedNode) -> None:
         shape = node.world.shape
-        super().__init__(node.disk, node.disk.root, CLUSTER_ID, shape.segment_bytes, shape.padding_bytes)
+        super().__init__(node.disk, node.disk.root, node.world.cluster_id, shape.segment_bytes, shape.padding_bytes)
         self._node = node
         self._announce = node.world.announce
 

@@ -37,7 +37,19 @@ MAY_IMPORT: dict[str, tuple[str, ...]] = {
     "serve": (),
     "cli": (*BASE, "__init__", "raft", "kv", "net", "storage", "auth", "client", "server.node_process"),
     "__main__": ("cli", "serve"),
-    "simulation": (*BASE, "raft", "kv", "storage", "peers.interface", "client", "http", "node", "web", "server.lease_expiry"),
+    "simulation": (
+        *BASE,
+        "raft",
+        "kv",
+        "storage",
+        "peers.interface",
+        "auth",
+        "client",
+        "http",
+        "node",
+        "web",
+        "server.lease_expiry",
+    ),
     "testing": ("old_names", "simulation", "server.node_process"),
 }
 PURE = {"raft", "kv"}

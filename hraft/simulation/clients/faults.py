@@ -1,0 +1,133 @@
+"""The faults of worlds with clients. Each lasts for the seconds that its plan says.
+
+kill, power      a node is down; without power, it refuses no connection and loses what is not on its disk
+pause            a node is stopped, as by SIGSTOP
+partition        a node is cut off from the others, but not from clients
+restore          a new cluster from a backup replaces the old one, sometimes without its last writes
+full_store       the store is at its quota
+rights           the user of a program may only read, or is removed
+old_release      the followers reject what hraft 0.2 does not know
+cut              no packet gets through between one program and one node
+stale_names      each name leads to the next node
+refusing_proxy   the proxy before a living node closes and refuses connections
+silent_proxy     it ignores them
+forget           all connections die without notice
+lossy            some requests and responses are lost with their connections
+lost_responses   most responses are, but requests arrive
+slow             each packet takes up to a second
+overload         each response takes seconds
+freeze           a program is stopped
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager
+
+from hraft.simulation.clients.plan import Fault
+from hraft.simulation.clients.world import CLUSTER_FAMILY, PROGRAM_NAMES, ClientWorld
+from hraft.simulation.disk import SimulatedDisk
+from hraft.simulation.event_loop import EventLoop
+from hraft.simulation.network import links_between
+from hraft.simulation.node import SimulatedNode
+from hraft.storage.storage import begin_cluster
+
+#: The age of a backup that lacks the last writes, and the longest time without a cluster.
+_BACKUP_AGE_SECONDS = 2.0
+_RESTORE_SECONDS = 6.0
+
+
+class Faults:
+    """Inflicts faults on a world. `loops` are those of its programs, by name."""
+
+    def __init__(self, world: ClientWorld, loops: Mapping[str, EventLoop]) -> None:
+        self._world = world
+        self._loops = loops
+        self._random = world.stream("faults")
+        self._restores_count = 0
+
+    async def inflict(self, fault: Fault) -> None:
+        """Wait for the time of a fault, begin it, and end it."""
+        world = self._world
+        await asyncio.sleep(fault.at_seconds - world.clock.now)
+        if fault.kind == "restore":
+            await self._restore(min(fault.seconds, _RESTORE_SECONDS))
+            return
+        node = world.leader() if fault.node is None else None
+        node, program = node or world.nodes[f"node{fault.node or 0}"], PROGRAM_NAMES[fault.program]
+        self._begin(fault.kind, f"for {fault.seconds:g} s ({node.node_id}, {program})")
+        with self._during(fault.kind, node, program):
+            await asyncio.sleep(fault.seconds)
+        world.tell(f"END OF {fault.kind} ({node.node_id}, {program})")
+        world.disturbances_count += fault.kind == "stale_names"
+
+    def _begin(self, kind: str, detail: str) -> None:
+        self._world.tell(f"FAULT {kind} {detail}")
+        self._world.marks[f"the fault {kind}"] += 1
+        self._world.disturbances_count += 1
+
+    def _during(self, kind: str, node: SimulatedNode, program: str) -> AbstractContextManager[None]:
+        world, loop = self._world, self._loops[program]
+        links = links_between([node.node_id], [name for name in world.nodes if name != node.node_id])
+        match kind:
+            case "kill" | "power":
+                return self._active((kind, node.node_id), lambda: node.crash(float(kind == "power")), lambda: self._start(node))
+            case "pause":
+                return self._active((kind, node.node_id), node.pause, node.resume)
+            case "partition":
+                return self._active((kind,), lambda: world.network.cut_links(links), lambda: world.network.restore_links(links))
+            case "rights":
+                return self._active((self._random.choice(("read_only", "removed")), program), *[world.reload_users] * 2)
+            case "cut":
+                return self._active((kind, program, node.node_id))
+            case "refusing_proxy" | "silent_proxy":
+                return self._active((kind, node.node_id), lambda: self._end_connections(kind == "silent_proxy", node.node_id))
+            case "forget":
+                return self._active((kind,), lambda: self._end_connections(True))
+            case "freeze":
+                return self._active((kind, program), loop.freeze, loop.thaw)
+        return self._active((kind,))
+
+    @contextmanager
+    def _active(
+        self, fault: tuple[str, ...], begin: Callable[[], object] = lambda: None, end: Callable[[], object] = lambda: None
+    ) -> Iterator[None]:
+        self._world.active.add(*fault)
+        begin()
+        yield
+        self._world.active.remove(*fault)
+        end()
+
+    def _start(self, node: SimulatedNode) -> None:
+        if not any(self._world.active.has(kind, node.node_id) for kind in ("kill", "power")):
+            node.start()
+
+    def _end_connections(self, is_silent: bool, host: str | None = None) -> None:
+        for connection in self._world.servers.connections:
+            if host in (None, connection.host):
+                if is_silent:
+                    connection.is_forgotten = True
+                else:
+                    connection.reset()
+
+    async def _restore(self, down_seconds: float) -> None:
+        world, history = self._world, self._world.history
+        backup, restores_count = history.backup(), self._restores_count
+        if self._random.random() < 0.5:
+            await asyncio.sleep(_BACKUP_AGE_SECONDS)
+        if restores_count != self._restores_count:
+            return
+        self._restores_count += 1
+        self._begin("restore", f"for {down_seconds:g} s, from index {backup[0]} of {history.index}")
+        world.marks["a restore has undone writes"] += backup[0] != history.index
+        history.restore(*backup)
+        world.cluster_id, world.commit_index = f"{CLUSTER_FAMILY}-{self._restores_count}", history.index
+        voters = {name: node.address for name, node in world.nodes.items()}
+        for node in world.nodes.values():
+            node.crash()
+            node.disk = SimulatedDisk(node.node_id)
+            begin_cluster(node.disk, node.disk.root, world.cluster_id, history.index, voters, history.store.snapshot())
+        await asyncio.sleep(down_seconds)
+        for node in world.nodes.values():
+            self._start(node)

@@ -1,0 +1,79 @@
+"""What has really happened in the store: a replica that applies each command as soon as the first node does."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
+
+from hraft.kv.history import Event
+from hraft.kv.ranges import prefix_end
+from hraft.kv.records import Record
+from hraft.kv.store import KeyValueStore
+from hraft.simulation.node import Observer, SimulatedNode
+from hraft.simulation.process import VirtualClock
+
+#: The prefix of the keys that programs read, watch and mirror.
+DATA = b"data/"
+#: A restored cluster continues so many indexes and revisions ahead.
+_RESTORE_GAP_COUNT = 1_000_000
+
+
+class State(NamedTuple):
+    """The keys with the prefix DATA from a revision on. `events` have led to it; a restore has none."""
+
+    revision: int
+    at_seconds: float
+    records: Mapping[bytes, Record]
+    events: tuple[Event, ...]
+
+
+class History(Observer):
+    """The present store, and all states of its data. They include those that a restore has undone."""
+
+    def __init__(self, clock: VirtualClock) -> None:
+        self.store = KeyValueStore()
+        self.index = 0
+        self.states = [State(0, 0.0, {}, ())]
+        #: When a restore has last undone commands. What a program has begun before that may have lost its ground.
+        self.undone_at_seconds = float("-inf")
+        #: Called with the events of each command, after it was applied.
+        self.listeners: list[Callable[[list[Event]], None]] = []
+        self._clock = clock
+
+    def applied(self, node: SimulatedNode, index: int, command: bytes, result: Any) -> None:
+        if index <= self.index:
+            return
+        self.index, revision = index, self.store.revision
+        self.store.apply(index, command)
+        changes = list(self.store.changes_after(revision))
+        for change in changes:
+            if events := tuple(event for event in change.events if event.key.startswith(DATA)):
+                self._add_state(change.revision, events)
+        for listener in self.listeners:
+            listener([event for change in changes for event in change.events])
+
+    def backup(self) -> tuple[int, list[bytes]]:
+        """Return the last index and the lines of a snapshot."""
+        return self.index, list(self.store.snapshot())
+
+    def restore(self, index: int, lines: list[bytes]) -> None:
+        """Continue as a new cluster with the state of a backup."""
+        if index != self.index:
+            self.undone_at_seconds = self._clock.now
+        revision, self.store = self.store.revision, self.store.restored(lines)
+        self.store.continue_as_new_cluster(revision - self.store.revision + _RESTORE_GAP_COUNT)
+        self.index += _RESTORE_GAP_COUNT
+        self._add_state(self.store.revision, ())
+
+    @property
+    def position(self) -> int:
+        """The place of the present state in `states`."""
+        return len(self.states) - 1
+
+    def queue(self, prefix: bytes) -> list[Record]:
+        """Return the records of a lock's queue, in the order of their arrival."""
+        records = (record for _, record in self.store.range(prefix, prefix_end(prefix)))
+        return sorted(records, key=lambda record: record.create_revision)
+
+    def _add_state(self, revision: int, events: tuple[Event, ...]) -> None:
+        self.states.append(State(revision, self._clock.now, dict(self.store.range(DATA, prefix_end(DATA))), events))

@@ -1,0 +1,203 @@
+"""What programs do with keys, watches, mirrors and the cluster. Each job is ordinary asyncio code, and is repeated."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
+from random import Random
+
+from hraft.client.errors import (
+    Compacted,
+    ConditionFailed,
+    Forbidden,
+    LeaseLost,
+    LimitReached,
+    LockLost,
+    LockTimeout,
+    LoginNeeded,
+    OutcomeUnknown,
+    Refused,
+    Unavailable,
+)
+from hraft.client.transactions import Compare, Get, Increment, Operation, Put, Txn
+from hraft.simulation.clients.history import DATA
+from hraft.simulation.clients.program import Program
+from hraft.simulation.clients.progress import Copy
+from hraft.simulation.clients.truth import COUNTERS, DOOMED, VALUES
+
+_READ_RULE = "a read shows a state of its time"
+_MIRROR_RULE = "a mirror only shows states that existed, in their order"
+#: The errors that faults explain. Any other one ends the world.
+EXPECTED_ERRORS = (
+    Unavailable,
+    OutcomeUnknown,
+    ConditionFailed,
+    Compacted,
+    LimitReached,
+    LoginNeeded,
+    Forbidden,
+    LockLost,
+    LockTimeout,
+)
+_EXPECTED_CODES = ("bad_body", "lease_not_found")
+
+
+@contextmanager
+def tolerating(program: Program) -> Iterator[None]:
+    """End the block quietly after an error that faults or other programs explain."""
+    try:
+        yield
+    except EXPECTED_ERRORS as error:
+        program.world.marks[f"a program got {type(error).__name__}"] += 1
+    except LeaseLost:
+        pass
+    except Refused as error:
+        if error.code not in _EXPECTED_CODES:
+            raise
+
+
+@contextmanager
+def cancelled_after(program: Program, seconds: float | None) -> Iterator[None]:
+    """Cancel the block after this time, and end it quietly then. Python 3.10 has no `asyncio.timeout`."""
+    task, is_due = asyncio.current_task(), False
+
+    def cancel() -> None:
+        nonlocal is_due
+        is_due = task is not None and task.cancel()
+
+    timer = None if seconds is None else program.loop.call_later(seconds, cancel)
+    try:
+        yield
+    except asyncio.CancelledError:
+        if not is_due:
+            raise
+        program.world.marks["a job was cancelled"] += 1
+    finally:
+        if timer is not None:
+            timer.cancel()
+
+
+async def count(program: Program, random: Random) -> None:
+    """Increment counters, sometimes many at once, which leaves many idle connections."""
+
+    async def increment(key: bytes, is_in_transaction: bool, patience_seconds: float | None) -> None:
+        with tolerating(program), cancelled_after(program, patience_seconds), program.write() as write:
+            if is_in_transaction:
+                await program.client.txn(then=[Increment(key, write.number, ttl_seconds=600)])
+            else:
+                await program.client.increment(key, write.number)
+
+    await asyncio.gather(
+        *(
+            increment(b"%s%d" % (COUNTERS, random.randrange(2)), random.random() < 0.4, random.choice((None,) * 3 + (0.005, 1.0)))
+            for _ in range(random.choice((1, 1, 1, 1, 2, 8)))
+        )
+    )
+
+
+async def keys(program: Program, random: Random) -> None:
+    """Read keys in one of several ways, and change one."""
+    await random.choice((_read_all, _replace, _replace, _transact, _create_and_delete))(program, random)
+
+
+async def _read_all(program: Program, random: Random) -> None:
+    client, position = program.client, program.world.history.position
+    pairs = list(await client.get_many(DATA)) if random.random() < 0.5 else [pair async for pair in client.items(DATA)]
+    program.world.truth.shown(_READ_RULE, program.name, pairs, position)
+    await client.count(DATA)
+    await client.ttl(COUNTERS + b"0")
+
+
+async def _replace(program: Program, random: Random) -> None:
+    key, position = b"%s%d" % (VALUES, random.randrange(2)), program.world.history.position
+    found = await program.client.get(key)
+    program.world.truth.shown(_READ_RULE, program.name, [found] if found else [], position, key)
+    await asyncio.sleep(random.uniform(0, 1))
+    with program.write() as write:
+        await program.client.put(key, str(write.number), if_revision=found.mod_revision if found else None, if_absent=not found)
+
+
+async def _transact(program: Program, random: Random) -> None:
+    """Change two keys at once, so that a mirror can show half of a revision."""
+    key, second = b"%s%d" % (VALUES, random.randrange(2)), program.world.truth.new_write(program.name)
+    with program.write() as write, program.write(second):
+        then: list[Operation] = [
+            Put(key, str(write.number), ttl_seconds=random.choice((None, 3))),
+            Txn(then=[Increment(COUNTERS + b"0", second.number)]),
+        ]
+        if not (await program.client.txn([Compare(key).version < 3], then, [Get(key)])).succeeded:
+            write.is_done = second.is_done = False
+
+
+async def _create_and_delete(program: Program, random: Random) -> None:
+    client, deletion = program.client, program.world.truth.new_write(program.name)
+    key = b"%s%05d" % (DOOMED, deletion.number)
+    with program.write() as write:
+        await client.put(key, str(write.number))
+    delete = random.choice((client.delete, client.delete_prefix, lambda start: client.delete_range(start, start + b"\0")))
+    with program.write(deletion):
+        if not (await delete(key)).deleted_count:
+            deletion.is_done = False
+
+
+@contextmanager
+def _following(program: Program, what: str, position: int) -> Iterator[Copy]:
+    copy = Copy(what, position)
+    program.progress.copies.append(copy)
+    try:
+        yield copy
+    finally:
+        program.progress.copies.remove(copy)
+
+
+async def watch(program: Program, random: Random) -> None:
+    """Follow all changes of the data."""
+    truth = program.world.truth
+    with cancelled_after(program, random.choice((None, None, 0.01, 10.0))):
+        page = await program.client.get_many(DATA, keys_only=True)
+        with _following(program, "a watch", truth.position_at(page.revision)) as copy:
+            async with program.client.watch(prefix=DATA, since=page.revision) as changes:
+                disturbances_count = program.world.disturbances_count
+                async for change in changes:
+                    truth.watched(program.name, change, copy.position)
+                    copy.position = truth.position_at(change.revision)
+                    program.world.marks["a watch went on after a fault"] += disturbances_count != program.world.disturbances_count
+
+
+async def mirror(program: Program, random: Random) -> None:
+    """Keep a copy of the data, and look at it after each change and from time to time."""
+    world = program.world
+
+    def look(position: int = 0) -> None:
+        copy.position = world.truth.shown(_MIRROR_RULE, program.name, copied.values(), max(copy.position, position))
+
+    position, undone_at_seconds = world.history.position, world.history.undone_at_seconds
+    with cancelled_after(program, random.choice((None, None, 0.01, 10.0))):
+        async with program.client.mirror(DATA, on_change=lambda change: look()) as copied:
+            with _following(program, "a mirror", position) as copy:
+                syncs_share = random.choice((0.0, 0.0, 0.1))
+                while True:
+                    look()
+                    is_current = copy.position == world.history.position
+                    world.marks["a mirror has followed a restore that undid writes"] += (
+                        is_current and undone_at_seconds != world.history.undone_at_seconds
+                    )
+                    await asyncio.sleep(1)
+                    if random.random() < syncs_share:
+                        with tolerating(program):
+                            position = world.history.position
+                            await copied.sync()
+                            look(position)
+
+
+async def operate(program: Program, random: Random) -> None:
+    """Do what operators do."""
+    client = program.client
+    await random.choice((client.cluster, client.status, client.leases, lambda: client.snapshot(len)))()
+    if random.random() < 0.1:
+        try:
+            await client.transfer_leadership()
+        except Refused:
+            return
+        program.world.marks["a program has transferred the leadership"] += 1

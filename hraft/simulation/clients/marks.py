@@ -1,0 +1,31 @@
+"""Coverage marks of the worlds with clients: situations that a run should have met. None of them is an error."""
+
+from hraft.simulation.clients.jobs import EXPECTED_ERRORS
+from hraft.simulation.clients.plan import FAULT_KINDS, JOB_KINDS, WAYS
+
+NAMES = (
+    *(f"the fault {kind}" for kind in FAULT_KINDS),
+    *(f"the job {kind}" for kind in JOB_KINDS),
+    *(f"the endpoints {way}" for way in WAYS),
+    *(f"a program got {error.__name__}" for error in EXPECTED_ERRORS),
+    # Calls.
+    "a job was cancelled",
+    "a write was redirected",
+    "the retry of a write has succeeded",
+    "the retry of a write was refused",
+    "a call was repeated under overload",
+    "a write got past a dead proxy before the leader",
+    "a write got through with stale names",
+    "a program has transferred the leadership",
+    # Recipes.
+    "a lease was lost",
+    "a lock was lost",
+    "a semaphore had all its holders",
+    "a leader was observed",
+    "a job was done already",
+    "a job has ended while the store was full",
+    # Copies.
+    "a watch went on after a fault",
+    "a restore has undone writes",
+    "a mirror has followed a restore that undid writes",
+)

@@ -1,0 +1,85 @@
+"""What a seed determines in advance: the nodes, how clients reach them, the faults and the jobs."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from random import Random
+from typing import NamedTuple
+
+PROGRAMS_COUNT = 3
+#: Faults come in bursts. Progress is judged in the calm between them, and while those go on that leave a way to the cluster.
+BURSTS_AT_SECONDS = (10, 25, 40, 55)
+#: No job begins after this time.
+JOBS_SECONDS = 70.0
+#: `hraft.simulation.clients.faults` describes them.
+FAULT_KINDS = (
+    *("kill", "power", "pause", "partition", "restore", "full_store", "rights", "old_release"),
+    *("cut", "stale_names", "refusing_proxy", "silent_proxy", "forget", "lossy", "lost_responses", "slow", "overload", "freeze"),
+)
+#: Faults that matter most together: the first leaves an outcome unknown, and the second refuses the retry.
+_PAIRS = (("lost_responses", "old_release"), ("lost_responses", "rights"), ("lost_responses", "full_store"))
+JOB_KINDS = ("count", "keys", "lease", "lock", "semaphore", "elect", "once", "watch", "mirror", "observe", "operate")
+#: The endpoints: all nodes; one node; a balancer that the nodes advertise; a balancer before nodes that clients cannot reach.
+WAYS = ("all", "one", "balancer", "hidden")
+
+
+class Fault(NamedTuple):
+    """`node` is the number of a node, or None for the leader of that moment. Each kind uses `node`, `program`, or neither."""
+
+    at_seconds: float
+    kind: str
+    seconds: float
+    node: int | None
+    program: int
+
+
+class Job(NamedTuple):
+    program: int
+    kind: str
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """One world. Shrinking removes faults and jobs."""
+
+    seed: int
+    nodes_count: int
+    way: str
+    faults: tuple[Fault, ...]
+    jobs: tuple[Job, ...]
+
+    def command(self) -> str:
+        """Return the command line that runs this world, or that shrinks the world of its seed to it."""
+        shrink = "" if self == draw_plan(self.seed) else " --shrink"
+        return f"python -m hraft.simulation --clients --seed {self.seed}{shrink}"
+
+    def describe(self) -> str:
+        """Return the plan in one line."""
+        faults = ", ".join(dict.fromkeys(fault.kind for fault in self.faults)) or "none"
+        jobs = ", ".join(dict.fromkeys(job.kind for job in self.jobs)) or "none"
+        return f"endpoints: {self.way}; {len(self.faults)} faults: {faults}; {len(self.jobs)} jobs: {jobs}"
+
+
+def draw_plan(seed: int) -> Plan:
+    """Draw a plan. It has some kinds of faults and jobs and not others, because one that comes with all others hides."""
+    chance = Random(f"{seed}/plan")
+    nodes_count = chance.choice((1, 3, 3, 3, 3, 3, 5))
+    groups = [("kill",), *chance.sample([*((kind,) for kind in FAULT_KINDS), *_PAIRS], chance.randint(1, 4))]
+    faults = []
+    for burst_at_seconds in BURSTS_AT_SECONDS:
+        for group in chance.choices(groups, k=chance.randint(1, 3)):
+            at_seconds, program = burst_at_seconds + chance.uniform(0, 3), chance.randrange(PROGRAMS_COUNT)
+            for kind in group:
+                seconds = chance.uniform(*chance.choice(((0.5, 6), (0.5, 6), (10, 40))))
+                node = None if chance.random() < 0.4 else chance.randrange(nodes_count)
+                faults.append(Fault(round(at_seconds, 1), kind, round(seconds, 1), node, program))
+                at_seconds += chance.uniform(0, 1.5)
+    kinds = chance.sample(JOB_KINDS, chance.randint(3, 6))
+    jobs = [Job(program, kind) for kind in dict.fromkeys(("count", *kinds)) for program in range(PROGRAMS_COUNT)]
+    return Plan(
+        seed=seed,
+        nodes_count=nodes_count,
+        way=chance.choices(WAYS, (3, 1, 1, 1))[0],
+        faults=tuple(sorted(faults, key=lambda fault: fault.at_seconds)),
+        jobs=tuple(job for job in jobs if chance.random() < 0.7),
+    )

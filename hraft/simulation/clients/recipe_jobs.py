@@ -1,0 +1,152 @@
+"""What programs do with leases, locks, elections and jobs that run once."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from random import Random
+from typing import cast
+
+from hraft.client.errors import ClientError
+from hraft.client.once import JobRun
+from hraft.client.transactions import Fence, Put
+from hraft.simulation.clients.jobs import cancelled_after, tolerating
+from hraft.simulation.clients.program import Program
+from hraft.simulation.clients.truth import CANDIDATES, GUARDED, VALUES
+from hraft.simulation.trace import Violation
+
+_PERIOD_SECONDS = 10
+_PATIENCES_SECONDS = (None, None, None, 0.02, 4.0)
+
+
+class _JobFailed(Exception):
+    """The work of a job has failed."""
+
+
+async def lease(program: Program, random: Random) -> None:
+    """Keep a key alive for a while."""
+    client, began_at_seconds = program.client, program.now_seconds
+    with cancelled_after(program, random.choice(_PATIENCES_SECONDS)):
+        async with await client.lease(program.ttl_seconds) as held:
+            program.hold(held, began_at_seconds)
+            with program.write() as write:
+                await client.put(VALUES + program.name.encode(), str(write.number), lease=held.id)
+            await client.lease_times(held.id)
+            await asyncio.sleep(random.uniform(0, 20))
+
+
+async def lock(program: Program, random: Random, name: str = "lock", limit: int = 1) -> None:
+    """Hold a lock for a while, and write under it."""
+    began_at_seconds, timeout_seconds = program.now_seconds, random.choice((None, 0, 5))
+    wanted = program.client.lock(
+        name, ttl_seconds=program.ttl_seconds, limit=limit, timeout_seconds=timeout_seconds, raise_if_lost=random.random() < 0.3
+    )
+    if random.random() < 0.2:
+        await wanted.holder()
+    with cancelled_after(program, random.choice(_PATIENCES_SECONDS)):
+        async with wanted as fence:
+            program.hold(wanted.lease, began_at_seconds, name, limit)
+            program.world.marks["a semaphore had all its holders"] += 1 < limit <= len(program.world.history.queue(_queue(name)))
+            for _ in range(random.randint(1, 4)):
+                with program.write() as write:
+                    write.holds = _is_holder(program, _queue(name), fence, limit)
+                    await wanted.put(GUARDED + name.encode(), str(write.number))
+                await asyncio.sleep(random.uniform(0, 6))
+
+
+async def semaphore(program: Program, random: Random) -> None:
+    """Hold a lock for two."""
+    await lock(program, random, "semaphore", limit=2)
+
+
+def _queue(name: str) -> bytes:
+    return f"{name}/lock-".encode()
+
+
+def _is_holder(program: Program, queue: bytes, fence: Fence, limit: int) -> Callable[[], bool]:
+    return lambda: fence.revision in [record.create_revision for record in program.world.history.queue(queue)[:limit]]
+
+
+async def elect(program: Program, random: Random) -> None:
+    """Lead for a while."""
+    election, began_at_seconds = program.client.elect("election", ttl_seconds=program.ttl_seconds), program.now_seconds
+    try:
+        with cancelled_after(program, random.choice(_PATIENCES_SECONDS)):
+            fence = await election.campaign(program.name, random.choice((None, 0, 5)))
+            program.hold(election._lock.lease, began_at_seconds, "election")
+            await election.proclaim(f"{program.name} is ready")
+            await asyncio.sleep(random.uniform(0, 6))
+            with program.write() as write:
+                write.holds = _is_holder(program, CANDIDATES, fence, 1)
+                await election.txn([Put(GUARDED + b"election", str(write.number))])
+    finally:
+        await election.resign()
+
+
+async def observe(program: Program, random: Random) -> None:
+    """Follow who leads."""
+    election, truth = program.client.elect("election"), program.world.truth
+    if (leader := await election.leader()) is not None:
+        truth.observed(program.name, leader.fence.revision, leader.value)
+    with cancelled_after(program, random.choice((None, 5.0))):
+        async with election.observe() as leaders:
+            async for leader in leaders:
+                if leader is not None:
+                    truth.observed(program.name, leader.fence.revision, leader.value)
+                    program.world.marks["a leader was observed"] += 1
+
+
+async def once(program: Program, random: Random) -> None:
+    """Run the job of the present period, and try again after errors."""
+    period = int(program.now_seconds // _PERIOD_SECONDS)
+    while True:
+        with tolerating(program), cancelled_after(program, random.choice(_PATIENCES_SECONDS)):
+            try:
+                return await _run_job(program, random, period)
+            except _JobFailed:
+                pass
+        await asyncio.sleep(1)
+
+
+async def _run_job(program: Program, random: Random, period: int) -> None:
+    world, began_at_seconds = program.world, program.now_seconds
+    # Each period has its own job, so its mark is a new key, which a full store refuses.
+    name, successes = f"job{period}", world.successes.setdefault(period, [])
+    run = cast(JobRun, program.client.once(name, f"period-{period}", ttl_seconds=program.ttl_seconds))
+    ended_at_seconds = None
+
+    def is_marked() -> bool:
+        return world.history.store.get(f"{name}/once".encode()) is not None
+
+    def broken(rule: str, detail: str = "") -> None:
+        if began_at_seconds > world.history.undone_at_seconds:
+            world.report(Violation(rule, f"{program.name}: period {period}{detail}"))
+
+    try:
+        async with run as is_mine:
+            if not is_mine:
+                world.marks["a job was done already"] += 1
+                if not successes:
+                    broken("a job is only skipped if it has succeeded")
+                return
+            held = run._lock.lease
+            program.hold(held, began_at_seconds, name)
+            # A mark that is under way has the fence of an earlier holder, so none can arrive after this one has got the lock.
+            if held.is_held and is_marked():
+                broken("a job that is marked does not run again")
+            await asyncio.sleep(random.uniform(0, 6))
+            if random.random() < 0.1:
+                raise _JobFailed
+            world.tell(f"{program.name}: the job of period {period} has succeeded")
+            world.marks["a job has ended while the store was full"] += world.active.has("full_store")
+            successes.append(ended_at_seconds := program.now_seconds)
+            program.progress.unmarked_since_seconds.append(ended_at_seconds)
+        if not is_marked():
+            broken("a job whose block ends without an error is marked")
+    except ClientError as error:
+        if ended_at_seconds is not None and not is_marked() and not held._is_lost and held.remaining_seconds > 0:
+            broken("a finished job keeps its lock until it is marked", f": {error!r}")
+        raise
+    finally:
+        if ended_at_seconds is not None:
+            program.progress.unmarked_since_seconds.remove(ended_at_seconds)

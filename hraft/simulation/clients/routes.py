@@ -1,0 +1,86 @@
+"""The network between clients and nodes, with names, proxies, a balancer, and their faults."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+
+from hraft.client.driver import NotSent
+from hraft.simulation.connections import Connection, Fate, Routes
+from hraft.simulation.node import SimulatedNode
+from hraft.simulation.world import World
+
+BALANCER = "balancer"
+
+
+class ActiveFaults:
+    """The faults that go on now. Each is a kind with what it affects, such as ("cut", "client0", "node1")."""
+
+    def __init__(self) -> None:
+        self._counts: Counter[tuple[str, ...]] = Counter()
+
+    def has(self, *fault: str) -> bool:
+        return self._counts.get(fault, 0) > 0
+
+    def add(self, *fault: str) -> None:
+        self._counts[fault] += 1
+
+    def remove(self, *fault: str) -> None:
+        self._counts[fault] -= 1
+
+
+class FaultyRoutes(Routes):
+    """Each node has a proxy with its name. `serving` returns the nodes that the balancer regards as healthy."""
+
+    def __init__(self, world: World, way: str, active: ActiveFaults, serving: Callable[[], list[SimulatedNode]]) -> None:
+        super().__init__(world)
+        self._way = way
+        self._active = active
+        self._serving = serving
+
+    def is_served(self, client: str, host: str) -> bool:
+        """Return whether a new connection to a host would lead to a node that serves requests."""
+        usable = self._usable(client)
+        if host == BALANCER:
+            return bool(usable)
+        is_dead = self._active.has("refusing_proxy", host) or self._active.has("silent_proxy", host)
+        return not is_dead and self._named(host) in usable
+
+    def resolve(self, client: str, host: str) -> SimulatedNode | None:
+        """The balancer prefers healthy nodes. A name leads to the proxy of its node, or while it is stale, of the next one."""
+        if host == BALANCER:
+            return self.random.choice(self._usable(client) or list(self.world.nodes.values()))
+        if self._way == "hidden":
+            return None
+        if self._active.has("refusing_proxy", host):
+            raise NotSent("connection refused")
+        # A silent proxy accepts some connections, and ignores their bytes.
+        return None if self._active.has("silent_proxy", host) and self.random.random() < 0.5 else self._named(host)
+
+    def delay_seconds(self, client: str, node: SimulatedNode) -> float:
+        return self.random.uniform(0.0002, 0.8 if self._active.has("slow") else 0.003)
+
+    def work_seconds(self, node: SimulatedNode) -> float:
+        return self.random.uniform(1.0, 3.0) if self._active.has("overload") else 0.0
+
+    def is_cut(self, client: str, node: SimulatedNode) -> bool:
+        return self._active.has("cut", client, node.node_id) or self._active.has("power", node.node_id)
+
+    def fate(self, connection: Connection, is_response: bool) -> Fate:
+        """A dead proxy lets nothing through. Other faults lose bytes by chance."""
+        active = self._active
+        if active.has("silent_proxy", connection.host):
+            return Fate.FORGET
+        if active.has("refusing_proxy", connection.host):
+            return Fate.RESET
+        loss_chance = 0.7 if is_response and active.has("lost_responses") else 0.2 if active.has("lossy") else 0.0
+        if loss_chance and self.random.random() < loss_chance:
+            return self.random.choice((Fate.RESET, Fate.FORGET))
+        return Fate.ARRIVE
+
+    def _usable(self, client: str) -> list[SimulatedNode]:
+        return [node for node in self._serving() if not self.is_cut(client, node)]
+
+    def _named(self, host: str) -> SimulatedNode:
+        names = list(self.world.nodes)
+        return self.world.nodes[names[(names.index(host) + self._active.has("stale_names")) % len(names)]]

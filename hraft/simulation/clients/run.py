@@ -1,0 +1,118 @@
+"""Run the world of a plan, and reduce a plan that fails."""
+
+from __future__ import annotations
+
+import asyncio
+import traceback
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import ExitStack, closing
+from dataclasses import replace
+from random import Random
+
+from hraft.simulation.clients import jobs, recipe_jobs
+from hraft.simulation.clients.faults import Faults
+from hraft.simulation.clients.plan import JOBS_SECONDS, Plan
+from hraft.simulation.clients.program import Program
+from hraft.simulation.clients.progress import CALL_SECONDS, CATCH_UP_SECONDS
+from hraft.simulation.clients.world import PROGRAM_NAMES, ClientWorld
+from hraft.simulation.event_loop import EventLoop
+from hraft.simulation.result import WorldResult
+from hraft.simulation.trace import Violation
+
+_JOBS: dict[str, Callable[[Program, Random], Awaitable[None]]] = {
+    "count": jobs.count,
+    "keys": jobs.keys,
+    "watch": jobs.watch,
+    "mirror": jobs.mirror,
+    "operate": jobs.operate,
+    "lease": recipe_jobs.lease,
+    "lock": recipe_jobs.lock,
+    "semaphore": recipe_jobs.semaphore,
+    "elect": recipe_jobs.elect,
+    "observe": recipe_jobs.observe,
+    "once": recipe_jobs.once,
+}
+_OBSERVATION_INTERVAL_SECONDS = 0.2
+#: A world goes on while a copy lags or a call waits, for long enough to judge them after the last fault.
+_LONGEST_SECONDS = JOBS_SECONDS + CALL_SECONDS + CATCH_UP_SECONDS + 10
+_STORY_LINES_COUNT = 200
+
+
+def run(plan: Plan) -> WorldResult:
+    """Form a cluster, and run the jobs of a plan under its faults, until the first rule is broken."""
+    world = ClientWorld(plan)
+    rule = detail = ""
+    # The result is taken before the loops are closed, which cancels the jobs.
+    with ExitStack() as loops:
+        try:
+            _play(world, loops)
+        except Violation as violation:
+            rule, detail = violation.rule, violation.detail
+        except Exception:  # Raised by a call into hraft outside of any event.
+            rule, detail = "unhandled exception", traceback.format_exc()
+        return WorldResult(
+            selection=plan,
+            shape=world.shape,
+            rule=rule,
+            detail=detail,
+            last_events="\n".join(world.story[-_STORY_LINES_COUNT:]) if rule else "",
+            trace_hash=world.trace.digest(),
+            seconds=world.clock.now,
+            events_count=world.events_count,
+            acknowledged_count=world.truth.acknowledged_count,
+            marks=dict(+world.marks),
+        )
+
+
+def _play(world: ClientWorld, loops: ExitStack) -> None:
+    world.form()
+    world.marks[f"the endpoints {world.plan.way}"] += 1
+    programs = [Program(world, name) for name in PROGRAM_NAMES]
+    faults = Faults(world, {program.name: loops.enter_context(closing(program.loop)) for program in programs})
+    loop = loops.enter_context(closing(EventLoop(world.clock, world.report_error)))
+    for fault in world.plan.faults:
+        loop.spawn(faults.inflict(fault))
+    for job in world.plan.jobs:
+        programs[job.program].loop.spawn(_repeat(programs[job.program], job.kind))
+    while world.clock.now < JOBS_SECONDS or (world.clock.now < _LONGEST_SECONDS and any(map(_is_waiting, programs))):
+        world.run(_OBSERVATION_INTERVAL_SECONDS)
+        for program in programs:
+            program.progress.observe()
+        if world.violation is not None:
+            raise world.violation
+
+
+def _is_waiting(program: Program) -> bool:
+    return bool(program.progress.calls or program.progress.unmarked_since_seconds or program.progress.lagging())
+
+
+async def _repeat(program: Program, kind: str) -> None:
+    chance = program.world.stream(f"{program.name}/{kind}")
+    await asyncio.sleep(chance.uniform(0, 12))
+    while program.now_seconds < JOBS_SECONDS:
+        program.world.marks[f"the job {kind}"] += 1
+        with jobs.tolerating(program):
+            await _JOBS[kind](program, chance)
+        await asyncio.sleep(chance.uniform(0.1, 3))
+
+
+def shrink(
+    failure: WorldResult, run: Callable[[Plan], WorldResult] = run, report: Callable[[WorldResult], None] = lambda result: None
+) -> WorldResult:
+    """Remove each fault and each job without which the same rule is still broken. `report` gets each smaller failure."""
+    plan = failure.selection
+    assert isinstance(plan, Plan)
+    for part in _parts(plan):
+        faults, kept_jobs = (fault for fault in plan.faults if fault != part), (job for job in plan.jobs if job != part)
+        smaller = replace(plan, faults=tuple(faults), jobs=tuple(kept_jobs))
+        if smaller != plan and (result := run(smaller)).rule == failure.rule:
+            plan, failure = smaller, result
+            report(result)
+    return failure
+
+
+def _parts(plan: Plan) -> Iterator[object]:
+    """Yield the faults twice, because some are only needed by jobs that turn out to be superfluous."""
+    yield from reversed(plan.faults)
+    yield from reversed(plan.jobs)
+    yield from reversed(plan.faults)

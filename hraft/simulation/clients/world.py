@@ -1,0 +1,137 @@
+"""`ClientWorld`: a cluster that serves HTTP, with logins and a quota, and everything that its programs share."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from functools import partial
+from random import Random
+from traceback import format_exception
+from typing import Any
+
+from twisted.internet.defer import Deferred, maybeDeferred
+
+from hraft.auth.logins import Logins, Unconfirmed
+from hraft.auth.users import hash_token
+from hraft.feature_level import FEATURE_LEVEL
+from hraft.http.messages import Request
+from hraft.kv.growth import may_grow, most_growth_bytes
+from hraft.kv.users import User
+from hraft.limits import StoreLimits
+from hraft.node.interface import Quota, Timing
+from hraft.simulation.clients.history import History
+from hraft.simulation.clients.plan import PROGRAMS_COUNT, Plan
+from hraft.simulation.clients.routes import BALANCER, ActiveFaults, FaultyRoutes
+from hraft.simulation.clients.truth import Truth
+from hraft.simulation.connections import Servers
+from hraft.simulation.node import Observer, SimulatedNode
+from hraft.simulation.shape import draw_shape
+from hraft.simulation.trace import Violation
+from hraft.simulation.world import World
+from hraft.web.bodies import bad_body
+from hraft.web.guard import Guard, Hosts
+from hraft.web.permissions import Permission
+
+#: Each is also the name of the program's user, and its token.
+PROGRAM_NAMES = tuple(f"client{number}" for number in range(PROGRAMS_COUNT))
+#: As long as the part of an id that a restore keeps.
+CLUSTER_FAMILY = "simulated-family"
+_QUOTA_BYTES = 1024 * 1024
+
+
+class ClientWorld(World, Observer):
+    """The world of a plan. Its nodes and disks are tame, because other worlds judge them."""
+
+    def __init__(self, plan: Plan) -> None:
+        chance = Random(f"{plan.seed}/settings")
+        shape = draw_shape(
+            plan.seed,
+            kinds=(),
+            nodes_count=plan.nodes_count,
+            timing=chance.choice((Timing(0.15, 1, 4), Timing(0.3, 1, 5))),  # Long ticks, because they cost most of the time.
+            store_limits=StoreLimits(history_events_count=chance.choice((20, 50_000))),
+            core_settings={},
+            disk_seconds=(0.0005, 0.005),
+            release_level=FEATURE_LEVEL,
+            check_interval_seconds=None,
+        )
+        super().__init__(shape)
+        self.plan = plan
+        self.cluster_id = CLUSTER_FAMILY
+        self.quota = Quota(_QUOTA_BYTES, self._size_bytes, most_growth_bytes, lambda store, line: may_grow(store.inner, line))
+        self.active = ActiveFaults()
+        #: Increases whenever a fault changes the situation abruptly. That ends each calm.
+        self.disturbances_count = 0
+        self.marks: Counter[str] = Counter()
+        #: The events that concern clients, without the messages between nodes.
+        self.story: list[str] = []
+        self.history = History(self.clock)
+        self.truth = Truth(self.history, self.report)
+        #: For each period, when the runs of its job began that have succeeded.
+        self.successes: dict[int, list[float]] = {}
+        self.routes = FaultyRoutes(self, plan.way, self.active, self.serving)
+        self.servers = Servers(self.routes, self._api_options)
+        self._logins: dict[str, Logins] = {}
+        self.observers += [self.history, self]
+
+    def tell(self, text: str) -> None:
+        """Record an event for the story."""
+        self.trace.record("%s", text)
+        self.story.append(f"{self.clock.now:9.3f}  {text}")
+
+    def report_error(self, error: BaseException) -> None:
+        """Report an exception that has ended a task of a program or of its client."""
+        self.report(error if isinstance(error, Violation) else Violation("unhandled exception", "".join(format_exception(error))))
+
+    def add_node(self) -> SimulatedNode:
+        node = super().add_node()
+        if self.plan.way == "balancer":
+            node.http_address = f"{BALANCER}:11000"
+        return node
+
+    def elected(self, node: SimulatedNode) -> None:
+        self.tell(f"{node.node_id} leads")
+
+    def serving(self) -> list[SimulatedNode]:
+        """Return the leader and the nodes that follow it, if they are a majority."""
+        leader = self.leader()
+        if leader is None:
+            return []
+        awake = [node for node in self.up() if not node.is_paused and node.state.term == leader.state.term]
+        near = [node for node in awake if not self.network.is_cut(node.node_id, leader.node_id)]
+        return near if 2 * len(near) > len(self.nodes) else []
+
+    def reload_users(self) -> None:
+        """Let all nodes read their user files again."""
+        for logins in self._logins.values():
+            logins.replace(self._users())
+
+    def _users(self) -> dict[str, User]:
+        return {
+            name: User(name, "read" if self.active.has("read_only", name) else "admin", tokens=(hash_token(name),))
+            for name in PROGRAM_NAMES
+            if not self.active.has("removed", name)
+        }
+
+    def _api_options(self, node: SimulatedNode) -> Mapping[str, Any]:
+        logins = self._logins[node.node_id] = Logins(self._users(), maybeDeferred, node.running.process.seconds)
+        return {"guard": _Guard(logins, partial(self._is_old, node))}
+
+    def _is_old(self, node: SimulatedNode) -> bool:
+        return self.active.has("old_release") and node is not self.leader()
+
+    def _size_bytes(self, store: Any) -> int:
+        return int(store.inner.size_bytes) + _QUOTA_BYTES * self.active.has("full_store")
+
+
+class _Guard(Guard):
+    """While `is_old` returns true, the node rejects a time to live in a transaction, as hraft 0.2 does."""
+
+    def __init__(self, logins: Logins, is_old: partial[bool]) -> None:
+        super().__init__(Hosts(has_users=True), logins)
+        self._is_old = is_old
+
+    def admit(self, permission: Permission, request: Request) -> User | Deferred[User | Unconfirmed] | None:
+        if request.path == b"/v1/txn" and b'"ttl"' in request.body and self._is_old():
+            raise bad_body("unknown field ttl")
+        return super().admit(permission, request)

@@ -1,0 +1,29 @@
+"""The result of one world, of either kind."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from hraft.simulation.clients.plan import Plan
+from hraft.simulation.shape import Selection, Shape
+
+
+@dataclass(frozen=True, slots=True)
+class WorldResult:
+    """The result of one world. `rule` names the rule that was broken; it is empty if all checks have passed."""
+
+    selection: Selection | Plan
+    shape: Shape
+    rule: str = ""
+    detail: str = ""
+    last_events: str = ""
+    trace_hash: str = ""
+    seconds: float = 0.0
+    events_count: int = 0
+    acknowledged_count: int = 0
+    marks: Mapping[str, int] = field(default_factory=dict)
+
+    @property
+    def passed(self) -> bool:
+        return not self.rule
