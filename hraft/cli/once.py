@@ -80,6 +80,7 @@ def once(
         run = JobRun(client, bytes_of(job), wanted, ttl, wait_seconds)
         run._lock._describe = partial(this_program, wanted, command[0])
         run._lock._tell = tell
+        run._tell = partial(tell, is_usual=False)
         if not await run.__aenter__():
             if run._latest == wanted:
                 tell(f"the period {wanted!r} of {job!r} is done already")

@@ -9,6 +9,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, M
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, TypeAlias
+from weakref import WeakSet
 
 import aiohttp
 from yarl import URL
@@ -145,6 +146,11 @@ class AsyncioDriver:
         except aiohttp.ClientError as error:
             raise ResponseLost(reason_of(error)) from error
 
+    def close_idle_connections(self) -> None:
+        for loop, (session, _) in tuple(self._sessions.items()):
+            if isinstance(session.connector, _Connector):
+                _call_in(loop, session.connector.close_idle_connections)
+
     async def close(self) -> None:
         loop, tasks = _running_loop(), tuple(self._tasks)
         for task in tasks:
@@ -187,10 +193,24 @@ class AsyncioDriver:
 
 
 class _Connector(aiohttp.TCPConnector):
-    """Makes connections that read at most `_READ_BYTES` at a time."""
+    """Makes connections that read at most `_READ_BYTES` at a time, and can close the idle ones, which aiohttp does not offer."""
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        self._idle: WeakSet[Any] = WeakSet()
+
+    def close_idle_connections(self) -> None:
+        if not self.closed:
+            self.clear_dns_cache()
+        for protocol in tuple(self._idle):
+            if protocol.transport is not None:
+                protocol.transport.abort()  # TLS would wait for the other end.
+        self._idle.clear()
 
     async def connect(self, *arguments: Any, **options: Any) -> aiohttp.connector.Connection:
         connection = await super().connect(*arguments, **options)
+        self._idle.discard(connection.protocol)
+        connection.add_callback(partial(self._idle.add, connection.protocol))
         if hasattr(connection.transport, "max_size"):  # Only asyncio's own transports have it.
             connection.transport.max_size = _READ_BYTES  # type: ignore[union-attr]
         return connection

@@ -106,10 +106,13 @@ class BlockingDriver:
         for reference in tuple(self._streams.values()):
             if (stream := reference()) is not None:
                 stream.close()
-        idle, self._idle = self._idle, {}
-        for connections in idle.values():
-            for connection, _ in connections:
-                connection.close()
+        self.close_idle_connections()
+
+    def close_idle_connections(self) -> None:
+        for connections in tuple(self._idle.values()):
+            with suppress(IndexError):  # One at a time, because other threads take them, too.
+                while True:
+                    connections.pop()[0].close()
 
     def finished(self, stream: _ResponseStream) -> None:
         """Keep the connection of a finished response for the next request, unless it is closed."""

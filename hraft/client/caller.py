@@ -1,4 +1,7 @@
-"""`Caller`: one call with all its attempts. It goes on until there is a final response, or until the deadline."""
+"""`Caller`: one call with all its attempts. It goes on until there is a final response, or until the deadline.
+
+`hraft.client.endpoints` chooses the node of each attempt, `timeouts` its duration, and `outcomes` says what its response means.
+"""
 
 from __future__ import annotations
 
@@ -16,12 +19,15 @@ from hraft.client.encoding import read_cluster
 from hraft.client.endpoints import (
     CLIENT_MEMBER_CHECK_SECONDS,
     EndpointList,
+    Round,
+    Way,
 )
 from hraft.client.errors import BadResponse, ClientError, Closed, OutcomeUnknown, Refused, Unavailable
 from hraft.client.event_log import EventLog
 from hraft.client.messages import Request, Response, error_from, problem_document
-from hraft.client.outcomes import Verdict, classify, is_from_stranger
+from hraft.client.outcomes import Verdict, classify, is_from_stranger, is_result_of_all_attempts
 from hraft.client.timeouts import (
+    ResponseTimes,
     Timeouts,
     attempt_seconds,
     pause_seconds,
@@ -36,6 +42,8 @@ CLIENT_REFUSED_SECONDS = 3.0
 CLIENT_CLUSTER_CHECK_SECONDS = 0.25
 #: Size of a response: a page of 4 MiB in which every byte is escaped, and some more.
 CLIENT_ANSWER_BYTES = 64 * 1024 * 1024
+#: While other nodes respond, a call waits longer for a silent one only after so many rounds. It may be the only one that works.
+_PATIENT_ROUNDS_COUNT = 3
 _HEADER = "X-Hraft-Cluster"
 _ANONYMOUS = {"User-Agent": "hraft-client"}
 
@@ -66,6 +74,8 @@ class Caller:
         self.waiting_since: float | None = None
         self.waiting_until = 0.0
         self._has_checked_clusters = len(endpoints) == 1
+        self.response_times = ResponseTimes()
+        self.calls_in_progress: set[object] = set()
 
     def stop_background_tasks(self) -> None:
         """Stop all watches and the renewal of leases."""
@@ -86,7 +96,12 @@ class Caller:
         set. Raises Unavailable, OutcomeUnknown, Closed.
         """
         until = self.deadline() if deadline is None else deadline
-        return await _Call(self, request, until, is_patient, stopped or self.closed).run()
+        call = _Call(self, request, until, is_patient, stopped or self.closed)
+        try:
+            self.calls_in_progress.add(call)
+            return await call.run()
+        finally:
+            self.calls_in_progress.discard(call)
 
     async def call_node(self, url: str, request: Request) -> Response:
         """Send a read to this node only, once. Raises Unavailable, also if credentials would be sent without TLS."""
@@ -110,20 +125,26 @@ class Caller:
         if self._has_checked_clusters:
             return
         self._has_checked_clusters = True
+        clusters: dict[str, str] = {}
         for url in self.endpoints.urls:
             seconds = max(0.001, min(CLIENT_CLUSTER_CHECK_SECONDS, (deadline - self.driver.seconds()) / 10))
             try:
                 response = await self.exchange(url, Request("GET", "/livez"), seconds, seconds)
             except (NoResponse, BadResponse) as error:
-                is_unresponsive = isinstance(error, NoResponse) and error.has_timed_out
-                self.endpoints.failed(url, is_unresponsive=is_unresponsive)
-                if is_unresponsive:
+                is_silent = isinstance(error, NoResponse) and error.has_timed_out
+                self.endpoints.failed(url, is_silent=is_silent)
+                if is_silent:
                     return
                 continue
-            if not self.endpoints.is_in_cluster(url, response.cluster):
+            if response.cluster is None:
+                continue
+            # Only these responses are compared: a restore may have replaced the cluster of an earlier read.
+            clusters[url] = response.cluster
+            if len(set(clusters.values())) > 1:
                 self._has_checked_clusters = False
                 detail = f"{TWO_CLUSTERS}: {url} does not belong to that of the others; correct the endpoints"
                 raise Refused(detail, "two_clusters")
+            self.endpoints.is_in_cluster(url, response.cluster)
 
     async def read_members(self, url: str, deadline: float) -> None:
         """Read the list of members from a node that has just served a request, if that is due. Errors are ignored."""
@@ -193,13 +214,6 @@ class Caller:
         """Return the pause after `count` rounds without success."""
         return pause_seconds(count, self.driver.random())
 
-    def no_response(self, url: str, error: NoResponse, waited_seconds: float) -> None:
-        """Choose another node next time. If this one has timed out, silent watches on it change to another node, too."""
-        self.endpoints.failed(url, is_unreachable=isinstance(error, NotSent), is_unresponsive=error.has_timed_out)
-        if error.has_timed_out:
-            for notify in list(self.on_timeout.values()):
-                notify(url, waited_seconds)
-
 
 class _Call:
     """One call with all its attempts."""
@@ -212,55 +226,37 @@ class _Call:
         self._deadline = deadline
         self._is_patient = is_patient
         self._stopped = stopped
-        # Calls with a short deadline need retries as well.
-        self._last_try_seconds = min(CLIENT_LAST_TRY_SECONDS, (deadline - self._started_at) / 10)
+        #: Whether an attempt of this write may have been done.
         self._has_unknown_outcome = False
         self._rounds_count = 0
         self._timeouts_count = 0
-        #: Attempts since the last pause. Each node is tried once before the next pause.
-        self._hops_count = 0
         #: The endpoints that have refused the connection since the last response, with the reasons.
         self._refusals: dict[str, str] = {}
         #: The addresses whose last response was not from the API.
         self._strangers: set[str] = set()
         self._last_error = "nothing was tried"
-        #: The node of the last attempt.
-        self._url = ""
         if caller.waiting_since is None:
             caller.waiting_since, caller.waiting_until = self._started_at, deadline
 
     async def run(self) -> Response:
         """Implement `Caller.call`."""
-        if self._request.method != "GET":
-            await self._caller.check_clusters(self._deadline)
+        caller, request = self._caller, self._request
+        if request.method != "GET":
+            await caller.check_clusters(self._deadline)
+        ways = Round(caller.endpoints, request.is_write, request.is_redirected)
         while True:
-            if self._stopped.is_set() or self._caller.closed.is_set():
-                if self._request.is_write and self._has_unknown_outcome:
-                    raise self._deadline_error()
-                raise Closed(self._caller.closed_reason)
-            remaining = self._deadline - self._driver.seconds()
-            if remaining <= 0 or (self._may_give_up and remaining < self._last_try_seconds):
-                raise self._deadline_error()
-            verdict, response = await self._attempt(remaining)
-            if verdict is Verdict.FINAL and response is not None:
-                self._caller.log.responded()
-                self._caller.endpoints.served(response.url)
-                self._caller.last_error = self._caller.waiting_since = None
-                if self._caller.endpoints.are_members_due:
-                    await self._read_members(response)
-                return replace(response, had_unknown_outcome=True) if self._has_unknown_outcome else response
-            self._caller.last_error = self._last_error
-            if verdict is not Verdict.REDIRECT:
-                self._caller.log_failure(self._url, self._last_error)
-                self._caller.check_members(self._url)
-            is_refused = self._ends_at_refusals and all(url in self._refusals for url in self._caller.endpoints.urls)
-            refused_until = self._started_at + CLIENT_REFUSED_SECONDS
-            self._caller.waiting_until = min(self._deadline, refused_until) if is_refused else self._deadline
-            if verdict is Verdict.UNKNOWN:
-                self._has_unknown_outcome = True
-                if not self._request.is_repeatable:
-                    raise self._deadline_error()
-            await self._pause(verdict)
+            while (way := ways.next()) is not None:
+                verdict, response = await self._attempt(ways, way)
+                if verdict is Verdict.FINAL and response is not None:
+                    caller.log.responded()
+                    caller.last_error = caller.waiting_since = None
+                    if caller.endpoints.are_members_due:
+                        await self._read_members(response)
+                    is_in_doubt = self._has_unknown_outcome and not is_result_of_all_attempts(request, response)
+                    return replace(response, had_unknown_outcome=True) if is_in_doubt else response
+                self._attempt_failed(way.url, verdict)
+            await self._pause()
+            ways = Round(caller.endpoints, request.is_write)
 
     async def _read_members(self, response: Response) -> None:
         """Read them before the call returns, because the node may fail right after it."""
@@ -273,114 +269,174 @@ class _Call:
                 response.stream.close()
             raise
 
+    # --- one attempt -----------------------------------------------------------------------------
+
+    async def _attempt(self, ways: Round, way: Way) -> tuple[Verdict, Response | None]:
+        """Send the request to one node, and report to the round what became of it."""
+        caller, request, sent_at = self._caller, self._request, self._driver.seconds()
+        silence_seconds, longest_seconds = self._timeouts(self._deadline - sent_at)
+        if request.cluster is None and request.method != "GET":
+            # The same for all attempts: if another cluster replaces this one meanwhile, ids in the request are not valid there.
+            request = self._request = replace(request, cluster=caller.endpoints.cluster)
+        if way.may_redirect:
+            request = replace(request, query=f"{request.query}&redirect" if request.query else "redirect")
+        self._strangers.discard(way.url)
+        try:
+            response = await caller.exchange(way.url, request, silence_seconds, longest_seconds)
+        except NoResponse as error:
+            return self._no_response(ways, way.url, error, silence_seconds), None
+        except BadResponse as error:
+            self._last_error = f"{way.url}: {error}"
+            ways.failed()
+            return Verdict.UNKNOWN, None
+        verdict = self._judge(ways, response)
+        if verdict is Verdict.FINAL:
+            if not request.is_slow:
+                caller.response_times.add(self._driver.seconds() - sent_at)
+            if way.may_redirect and response.status < 300:  # Another node would have redirected it.
+                caller.log.leader_is(way.url)
+        elif response.stream is not None:
+            response.stream.close()
+        return verdict, response
+
+    def _timeouts(self, remaining_seconds: float) -> tuple[float, float]:
+        """Return the longest silence and the longest duration of the next attempt. Raise the error if there is none."""
+        caller, request = self._caller, self._request
+        if self._stopped.is_set() or caller.closed.is_set():
+            raise self._deadline_error() if self._has_unknown_outcome else Closed(caller.closed_reason)
+        if remaining_seconds <= 0 or (self._may_give_up and remaining_seconds < self._last_try_seconds):
+            raise self._deadline_error()
+        longest_seconds = min(caller.timeouts.timeout_seconds, remaining_seconds)
+        # A short timeout only helps if the request can be retried.
+        if request.is_write and not request.is_repeatable:
+            return longest_seconds, longest_seconds
+        silence_seconds = attempt_seconds(
+            remaining_seconds,
+            self._timeouts_count,
+            longest_seconds,
+            request.is_slow,
+            usual_seconds=caller.response_times.longest_seconds,
+            calls_count=len(caller.calls_in_progress) - 1,
+            size_bytes=len(request.body or b""),
+        )
+        return silence_seconds, longest_seconds
+
+    def _no_response(self, ways: Round, url: str, error: NoResponse, waited_seconds: float) -> Verdict:
+        self._last_error = f"{url}: {error}"
+        is_sent = not isinstance(error, NotSent)
+        ways.failed(is_unreachable=not is_sent, is_silent=error.has_timed_out)
+        if is_sent or error.has_timed_out:
+            # What has ended this connection without notice, such as a balancer or a new network, has ended the others, too.
+            self._driver.close_idle_connections()
+        if error.has_timed_out:
+            self._timeouts_count += 1
+            for notify in list(self._caller.on_timeout.values()):
+                notify(url, waited_seconds)
+        if is_sent:
+            self._refusals.clear()
+            return Verdict.UNKNOWN
+        if not error.has_timed_out:
+            self._refusals[url] = str(error)
+        return Verdict.RETRY
+
+    def _judge(self, ways: Round, response: Response) -> Verdict:
+        """Return what a response means for the call. REDIRECT means that the round goes on with the leader."""
+        endpoints, request, url = self._caller.endpoints, self._request, response.url
+        problem = problem_document(response) if response.status >= 400 else {}
+        if is_from_stranger(response, problem):
+            return self._avoid_stranger(ways, response)
+        self._refusals.clear()
+        if not endpoints.is_in_cluster(url, response.cluster):
+            self._last_error = f"{TWO_CLUSTERS}: {url} does not belong to that of the others"
+            ways.failed()
+            return Verdict.RETRY if problem.get("code") == WRONG_CLUSTER else Verdict.UNKNOWN
+        if problem.get("code") == WRONG_CLUSTER:
+            if has_ids(request) and not has_same_ids(request.cluster, response.cluster):
+                return Verdict.FINAL
+            self._request = replace(request, cluster=response.cluster)
+            return Verdict.RETRY
+        verdict = classify(response.status, problem, request.is_write)
+        if response.status == 401 and self._caller.credentials is None and url in endpoints.members and url != endpoints.leader:
+            verdict = Verdict.RETRY  # The listed endpoint may be a proxy that adds the credentials.
+        if verdict is Verdict.FINAL:
+            ways.served()
+            return verdict
+        self._last_error = f"{url}: {response.status} {problem.get('detail', '')}".rstrip()
+        if verdict is not Verdict.REDIRECT:
+            ways.failed()
+            # The network is not slow. So a silent node should not hold up the next rounds, in which this one may serve.
+            self._timeouts_count = min(self._timeouts_count, self._rounds_count // _PATIENT_ROUNDS_COUNT)
+            return verdict
+        if ways.redirected(_origin(response.headers.get("location")) or response.headers.get("x-hraft-leader")):
+            return verdict
+        if response.status != 421:  # A kept connection may lead to another node than its name does now.
+            self._driver.close_idle_connections()
+        return Verdict.RETRY
+
+    def _avoid_stranger(self, ways: Round, response: Response) -> Verdict:
+        """Go on with another endpoint after a response that is not from the API. It is final if no endpoint is left."""
+        url, endpoints = response.url, self._caller.endpoints
+        self._last_error = str(error_from(response))
+        self._strangers.add(url)
+        self._refusals[url] = self._last_error.removeprefix(f"{url} ")
+        ways.failed(is_unreachable=True)
+        # Only a status of 4xx rejects a request. With another one, a proxy may have passed it on.
+        is_rejected = response.status >= 400
+        if not self._strangers.issuperset(endpoints.urls) or endpoints.reaches_members:
+            return Verdict.RETRY if is_rejected else Verdict.UNKNOWN
+        if self._has_unknown_outcome:
+            raise self._deadline_error()
+        return Verdict.FINAL
+
+    # --- between attempts ------------------------------------------------------------------------
+
+    def _attempt_failed(self, url: str, verdict: Verdict) -> None:
+        """Report the failure. Raises OutcomeUnknown for a write that must not be sent again."""
+        caller = self._caller
+        caller.last_error = self._last_error
+        if verdict is not Verdict.REDIRECT:
+            caller.log_failure(url, self._last_error)
+            caller.check_members(url)
+        refused_until = self._started_at + CLIENT_REFUSED_SECONDS
+        caller.waiting_until = min(self._deadline, refused_until) if self._is_refused_everywhere else self._deadline
+        if verdict is Verdict.UNKNOWN and self._request.is_write:
+            self._has_unknown_outcome = True
+            if not self._request.is_repeatable:
+                raise self._deadline_error()
+
+    async def _pause(self) -> None:
+        """Pause after a round. Raises Unavailable or OutcomeUnknown if the call should not go on."""
+        # Behind a balancer or a stale name, a kept connection would lead to the same failing node in each round.
+        self._driver.close_idle_connections()
+        seconds = self._caller.back_off(self._rounds_count)
+        self._rounds_count += 1
+        now = self._driver.seconds()
+        if now + seconds >= self._deadline:
+            raise self._deadline_error()
+        if self._may_give_up and self._is_refused_everywhere and now - self._started_at >= CLIENT_REFUSED_SECONDS:
+            refusals = (f"{url}: {self._refusals[url]}" for url in self._caller.endpoints.urls)
+            raise Unavailable(f"no node can be reached: {'; '.join(refusals)}")
+        await self._stopped.wait(seconds)
+
     @property
-    def _ends_at_refusals(self) -> bool:
-        """Whether the call fails before its deadline if all endpoints refuse connections."""
-        return not self._is_patient and not self._caller.endpoints.reaches_members
+    def _is_refused_everywhere(self) -> bool:
+        """Whether the call fails before its deadline, because all endpoints refuse connections."""
+        endpoints = self._caller.endpoints
+        return not self._is_patient and not endpoints.reaches_members and all(url in self._refusals for url in endpoints.urls)
 
     @property
     def _may_give_up(self) -> bool:
         """Whether a last short attempt is pointless: every node was tried, and no outcome is unknown."""
-        return self._rounds_count > 0 and not (self._request.is_write and self._has_unknown_outcome)
+        return self._rounds_count > 0 and not self._has_unknown_outcome
 
-    async def _attempt(self, remaining_seconds: float) -> tuple[Verdict, Response | None]:
-        """Send the request to one node, and update the endpoints."""
-        longest_seconds = min(self._caller.timeouts.timeout_seconds, remaining_seconds)
-        silence_seconds = longest_seconds
-        # A short timeout only helps if the request can be retried.
-        if not self._request.is_write or self._request.is_repeatable:
-            silence_seconds = attempt_seconds(remaining_seconds, self._timeouts_count, longest_seconds, self._request.is_slow)
-        endpoints, request = self._caller.endpoints, self._request
-        if request.cluster is None and request.method != "GET":
-            # The same for all attempts: if another cluster replaces this one meanwhile, ids in the request are not valid there.
-            request = self._request = replace(request, cluster=endpoints.cluster)
-        url = self._url = endpoints.choose(to_leader=request.is_write)
-        self._strangers.discard(url)
-        if request.is_redirected and endpoints.follows_leader:
-            request = replace(request, query=f"{request.query}&redirect" if request.query else "redirect")
-        try:
-            response = await self._caller.exchange(url, request, silence_seconds, longest_seconds)
-        except NoResponse as error:
-            self._last_error = f"{url}: {error}"
-            self._timeouts_count += error.has_timed_out
-            self._caller.no_response(url, error, silence_seconds)
-            if not isinstance(error, NotSent):
-                self._refusals.clear()
-                return Verdict.UNKNOWN, None
-            if not error.has_timed_out:
-                self._refusals[url] = str(error)
-            return Verdict.RETRY, None
-        except BadResponse as error:
-            self._last_error = f"{url}: {error}"
-            endpoints.failed(url)
-            return Verdict.UNKNOWN, None
-        problem = problem_document(response) if response.status >= 400 else {}
-        if is_from_stranger(response, problem):
-            return self._avoid_stranger(response)
-        self._refusals.clear()
-        if not endpoints.is_in_cluster(url, response.cluster):
-            self._last_error = f"{TWO_CLUSTERS}: {url} does not belong to that of the others"
-            endpoints.failed(url)
-            is_certain = not request.is_write or problem.get("code") == WRONG_CLUSTER
-            return Verdict.RETRY if is_certain else Verdict.UNKNOWN, None
-        if problem.get("code") == WRONG_CLUSTER:
-            if has_ids(request) and not has_same_ids(request.cluster, response.cluster):
-                return Verdict.FINAL, response
-            self._request = replace(self._request, cluster=response.cluster)
-            return Verdict.RETRY, None
-        verdict = classify(response.status, problem, request.is_write)
-        if response.status == 401 and self._caller.credentials is None and url in endpoints.members and url != endpoints.leader:
-            verdict = Verdict.RETRY  # The configured endpoint may be a proxy that adds the credentials.
-        if verdict is not Verdict.FINAL:
-            self._last_error = f"{url}: {response.status} {problem.get('detail', '')}".rstrip()
-        if verdict is Verdict.REDIRECT:
-            location = _origin(response.headers.get("location")) or response.headers.get("x-hraft-leader")
-            verdict = Verdict.REDIRECT if endpoints.leader_reported(location, url) else Verdict.RETRY
-            if endpoints.leader is not None:
-                self._caller.log.leader_is(endpoints.leader)
-        elif verdict is not Verdict.FINAL:
-            # A reported leader that does not lead may be reported again. Then the nodes forward the request.
-            endpoints.failed(url, is_unresponsive=url == endpoints.leader)
-        elif response.status < 300 and request.query.endswith("redirect"):  # Another node would have redirected it.
-            self._caller.log.leader_is(url)
-        return verdict, response
-
-    def _avoid_stranger(self, response: Response) -> tuple[Verdict, Response | None]:
-        """Go on with another endpoint after a response that is not from the API. It is final if no endpoint is left."""
-        url, endpoints, is_write = response.url, self._caller.endpoints, self._request.is_write
-        self._last_error = str(error_from(response))
-        self._strangers.add(url)
-        self._refusals[url] = self._last_error.removeprefix(f"{url} ")
-        endpoints.failed(url, is_unreachable=True)
-        if self._strangers.issuperset(endpoints.urls) and not endpoints.reaches_members:
-            if is_write and self._has_unknown_outcome:
-                raise self._deadline_error()
-            return Verdict.FINAL, response
-        # Only a status of 4xx rejects a request. With another one, a proxy may have passed it on.
-        return Verdict.UNKNOWN if is_write and response.status < 400 else Verdict.RETRY, None
-
-    async def _pause(self, verdict: Verdict) -> None:
-        """Pause after each round through all nodes. Raises Unavailable or OutcomeUnknown if the deadline is too near."""
-        self._hops_count += 1
-        nodes_count = len(self._caller.endpoints)
-        if self._hops_count < (nodes_count if verdict is not Verdict.REDIRECT else nodes_count + 1):
-            return
-        seconds = self._caller.back_off(self._rounds_count)
-        self._rounds_count += 1
-        self._hops_count = 0
-        now = self._driver.seconds()
-        if now + seconds >= self._deadline:
-            raise self._deadline_error()
-        if self._may_give_up and self._ends_at_refusals and now - self._started_at >= CLIENT_REFUSED_SECONDS:
-            refusals = [f"{url}: {self._refusals[url]}" for url in self._caller.endpoints.urls if url in self._refusals]
-            if len(refusals) == nodes_count:
-                raise Unavailable(f"no node can be reached: {'; '.join(refusals)}")
-        await self._stopped.wait(seconds)
+    @property
+    def _last_try_seconds(self) -> float:
+        # Calls with a short deadline need retries as well.
+        return min(CLIENT_LAST_TRY_SECONDS, (self._deadline - self._started_at) / 10)
 
     def _deadline_error(self) -> ClientError:
-        request = self._request
-        call = f"{request.method} {request.path}"
-        if request.is_write and self._has_unknown_outcome:
+        call = f"{self._request.method} {self._request.path}"
+        if self._has_unknown_outcome:
             return OutcomeUnknown(f"the outcome of {call} is unknown; last error: {self._last_error}")
         return Unavailable(f"no response to {call} in time; last error: {self._last_error}")
 

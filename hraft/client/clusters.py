@@ -6,7 +6,7 @@ the nodes of others reject them.
 
 from __future__ import annotations
 
-from hraft.client.messages import Request
+from hraft.client.messages import IDEMPOTENCY_KEY, Request
 
 TWO_CLUSTERS = "the nodes belong to two clusters"
 #: The code of the error for a request that names another cluster.
@@ -20,7 +20,7 @@ def has_same_ids(cluster: str | None, other: str | None) -> bool:
 
 def has_ids(request: Request) -> bool:
     """Return whether a write contains ids or revisions."""
-    if any(name in ("Idempotency-Key", "If-Match") for name, _ in request.headers) or "lease=" in request.query:
+    if any(name in (IDEMPOTENCY_KEY, "If-Match") for name, _ in request.headers) or "lease=" in request.query:
         return True
     if request.path == "/v1/txn":
         return any(name in (request.body or b"") for name in (b'_revision"', b'"lease"'))

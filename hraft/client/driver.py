@@ -102,6 +102,9 @@ class Driver(Protocol):
         Raises NotSent, ResponseLost.
         """
 
+    def close_idle_connections(self) -> None:
+        """Let the next request to any address open a new connection, and look up its name again."""
+
     async def close(self) -> None:
         """Stop the background tasks, and close all connections."""
 

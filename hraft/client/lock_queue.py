@@ -22,8 +22,10 @@ from hraft.client.transactions import Fence, Get, Put, to_bytes
 from hraft.client.watch import DeadlineReached, Watch
 from hraft.lock_keys import read_holder
 
-#: Keys that each read in the transaction of a join returns at most.
+#: The most keys at the end of the queue that the transaction of a join returns.
 _JOIN_KEYS_COUNT = 200
+#: The session of a client keeps the result of each write. So a queue with a higher limit is read after the join, and not in it.
+_NARROW_LIMIT = 4
 #: Ranges cannot be read backwards, but the id of a lease is a log index. So the end of a busy queue is among the keys whose lease
 #: is at most this many entries older, for each holder that the queue admits. In other cases, a join reads the whole queue.
 _RECENT_ENTRIES_COUNT = 24
@@ -44,13 +46,15 @@ def in_order(pairs: Iterable[KeyValue], prefix: bytes) -> list[KeyValue]:
     return sorted((pair for pair in pairs if is_entry(pair, prefix)), key=lambda pair: pair.create_revision)
 
 
-async def read_queue(client: Calls, prefix: bytes, end: bytes = b"", keys_only: bool = False) -> tuple[list[KeyValue], int]:
-    """Return the queue, or its keys before `end`, and a revision after which a watch has all later changes."""
+async def read_queue(
+    client: Calls, prefix: bytes, end: bytes = b"", keys_only: bool = False, start: bytes = b""
+) -> tuple[list[KeyValue], int]:
+    """Return the queue, or its keys in [start, end), and a revision after which a watch has all later changes."""
     pairs: list[KeyValue] = []
     after, revision = None, 0
     while True:
         page = await client.get_many(
-            start=prefix, end=end or prefix + b"\xff", after=after, limit=limits.PAGE_KEYS_COUNT, keys_only=keys_only
+            start=start or prefix, end=end or prefix + b"\xff", after=after, limit=limits.PAGE_KEYS_COUNT, keys_only=keys_only
         )
         pairs += page.pairs
         after, revision = page.next, revision or page.revision
@@ -89,20 +93,27 @@ class QueueEntry:
         Raises Refused if the queue has another limit, LeaseLost, and the errors of client calls.
         """
         recent_start = self._prefix + b"%016x" % max(0, self.lease.id - _RECENT_ENTRIES_COUNT * self._limit)
-        operations = (
-            Get(self._prefix, self._end, limit=min(self._limit, _JOIN_KEYS_COUNT), keys_only=not self._has_limits),
-            Get(recent_start, self._end, limit=_JOIN_KEYS_COUNT, keys_only=True),
+        is_narrow = self._limit <= _NARROW_LIMIT
+        operations: tuple[Get | Put, ...] = (
+            Get(self._prefix, self._end, limit=min(self._limit, _NARROW_LIMIT), keys_only=not self._has_limits),
+            *([Get(recent_start, self._end, limit=_JOIN_KEYS_COUNT, keys_only=True)] if is_narrow else []),
             Put(self.key, self._value, self.lease.id),
         )
         done = await self._client.txn((), operations)
-        oldest, recent, put = cast("tuple[GetDone, GetDone, PutDone]", done.results)
+        oldest, put = cast("GetDone", done.results[0]), cast("PutDone", done.results[-1])
         fence = Fence(self.key, put.record.create_revision)
         self.lease._key = self.key
-        first, last = in_order(oldest.pairs, self._prefix), in_order(recent.pairs, self._prefix)
+        first, last, revision = in_order(oldest.pairs, self._prefix), [], done.revision
+        if is_narrow:
+            recent = cast("GetDone", done.results[1])
+            last = in_order(recent.pairs, self._prefix) if recent.count == len(recent.pairs) else []
+        elif oldest.count >= self._limit:
+            queue, revision = await read_queue(self._client, self._prefix, keys_only=True, start=recent_start)
+            last = [pair for pair in queue if pair.create_revision < fence.revision]
         if oldest.count == len(oldest.pairs):
             self._plan(first, done.revision)
-        elif first and recent.count == len(recent.pairs) and len(last) >= self._limit:
-            self._plan_for_nearest(last, done.revision)
+        elif first and len(last) >= self._limit:
+            self._plan_for_nearest(last, revision)
         else:
             first = await self._read(fence, with_values=self._has_limits and (self._limit > 1 or not first)) or first
         if first and self._has_limits and (used := read_holder(first[0].value).limit) != self._limit:

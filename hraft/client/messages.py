@@ -10,7 +10,9 @@ from msgspec import Struct, field
 
 from hraft.client.driver import ResponseStream
 from hraft.client.encoding import read_record
-from hraft.client.errors import BY_CODE, BadResponse, ConditionFailed, Refused
+from hraft.client.errors import BY_CODE, BadResponse, ConditionFailed, OutcomeUnknown, Refused
+
+IDEMPOTENCY_KEY = "Idempotency-Key"
 
 
 class Request(Struct, frozen=True):
@@ -35,7 +37,7 @@ class Request(Struct, frozen=True):
 
 
 class Response(Struct, frozen=True):
-    """An HTTP response. `had_unknown_outcome` means that an earlier attempt of the same call may have succeeded."""
+    """An HTTP response. `had_unknown_outcome` means that it refuses a write which an earlier attempt may have done."""
 
     url: str
     status: int
@@ -58,10 +60,13 @@ def problem_document(response: Response) -> dict[str, Any]:
         return {}
 
 
-def error_from(response: Response) -> Refused | BadResponse:
+def error_from(response: Response) -> Refused | BadResponse | OutcomeUnknown:
     """Convert an error response to an exception."""
     problem = problem_document(response)
     code = problem.get("code")
+    if response.had_unknown_outcome:
+        reason = f"{problem.get('detail')} ({code})" if code else f"status {response.status}"
+        return OutcomeUnknown(f"the outcome of the write is unknown, because only its retry was refused: {reason}")
     if not isinstance(code, str):
         text = response.body[:200].decode("utf-8", "replace").strip()
         return BadResponse(f"{response.url} is not the HTTP API of hraft: status {response.status}: {text}")

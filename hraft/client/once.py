@@ -7,10 +7,13 @@ the same name.
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
+from functools import partial
+from itertools import count
 from types import TracebackType
 
 from hraft.client.calls import Calls
-from hraft.client.errors import LockLost, Refused
+from hraft.client.errors import ClientError, Closed, LockLost, Refused
 from hraft.client.locks import Lock
 from hraft.client.transactions import Ttl, to_bytes, to_text
 
@@ -46,6 +49,8 @@ class JobRun:
         self._timeout_seconds = timeout_seconds
         self._lock = Lock(client, self._key, ttl_seconds, description=period, timeout_seconds=timeout_seconds)
         self._is_mine = False
+        #: Called with a sentence if the mark has to be repeated.
+        self._tell: Callable[[str], object] = partial(client._caller.log.write, "warning", "%s")
         #: The latest period that was done when the key was read last.
         self._latest: str | None = None
 
@@ -82,12 +87,26 @@ class JobRun:
         is_mine, self._is_mine = self._is_mine, False
         try:
             if is_mine and has_succeeded:
-                await self._lock.put(self._key, self._period)
-        except LockLost as error:
-            detail = f"the period {self._period!r} is not marked as done, and may run again"
-            raise LockLost(f"lost the lock {self._lock._display_name} while the job ran: {detail}") from error
+                await self._mark()
         finally:
             await self._lock.release()
+
+    async def _mark(self) -> None:
+        """Write the mark until that succeeds, or raise LockLost. Giving up earlier would let the next client repeat the job."""
+        caller, reason = self._client._caller, ""
+        for rounds_count in count():
+            try:
+                await self._lock.put(self._key, self._period)
+                return
+            except (LockLost, Closed) as error:
+                state = f"may not be marked as done ({reason})" if reason else "is not marked as done"
+                detail = f"the job has run, but the period {self._period!r} {state}, and may run again"
+                raise LockLost(f"lost the lock {self._lock._display_name}: {detail}") from error
+            except ClientError as error:
+                if not reason:
+                    self._tell(f"the job has run, and keeps its lock until {self._period!r} is marked as done: {error}")
+                reason = str(error)
+            await caller.closed.wait(caller.back_off(rounds_count))
 
     async def _is_done(self) -> bool:
         pair = await self._client.get(self._key)

@@ -1,4 +1,9 @@
-"""What a response says about a call: done, not done, or unknown."""
+"""What a response says about a write: done, not done, or unknown. This module does no I/O.
+
+An attempt has an unknown outcome if no response arrives, or if the problem document says so. Such a write is only sent again if
+that is harmless. **After that, only a response that came through the session is certain.** Any other refusal is about the retry,
+and says nothing about the earlier attempt.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +12,7 @@ from enum import Enum, auto
 from typing import Any, TypeVar
 
 from hraft.client.errors import BadResponse, OutcomeUnknown
-from hraft.client.messages import Response
+from hraft.client.messages import IDEMPOTENCY_KEY, Request, Response, problem_document
 
 T = TypeVar("T")
 
@@ -27,6 +32,11 @@ class Verdict(Enum):
 
 #: Codes with status 429 of requests that will be accepted later, or by another node.
 _TEMPORARY = ("too_many_watchers", "too_many_backups", "too_many_logins")
+#: The errors that the store itself gives as the result of a write. A session keeps them, and returns them for each retry.
+_RESULTS_OF_THE_STORE = frozenset(
+    {"condition_failed", "key_not_found", "lease_not_found", "not_a_number"}
+    | {"result_too_large", "too_many_keys", "too_many_leases"}
+)
 
 
 def classify(status: int, problem: dict[str, Any], is_write: bool) -> Verdict:
@@ -39,6 +49,14 @@ def classify(status: int, problem: dict[str, Any], is_write: bool) -> Verdict:
     if status >= 500:
         return Verdict.FINAL if problem.get("outcome") == "not done" else Verdict.UNKNOWN
     return Verdict.FINAL
+
+
+def is_result_of_all_attempts(request: Request, response: Response) -> bool:
+    """Return whether the final response to a write also holds for earlier attempts whose outcome was unknown."""
+    if response.status < 300:
+        return True
+    has_session = any(name == IDEMPOTENCY_KEY for name, _ in request.headers)
+    return has_session and str(problem_document(response).get("code")) in _RESULTS_OF_THE_STORE
 
 
 def is_from_stranger(response: Response, problem: dict[str, Any]) -> bool:

@@ -21,7 +21,8 @@ from hraft.client.clusters import WRONG_CLUSTER, has_ids, has_same_ids
 from hraft.client.driver import Latch
 from hraft.client.encoding import read_session
 from hraft.client.errors import ClientError, LeaseNotFound, OutcomeUnknown, Unavailable
-from hraft.client.messages import Request, Response, error_from, problem_document
+from hraft.client.messages import IDEMPOTENCY_KEY, Request, Response, error_from, problem_document
+from hraft.client.outcomes import is_result_of_all_attempts
 
 #: If the cluster forgets so many new sessions at once, it has too many clients.
 _NEW_SESSIONS_COUNT = 3
@@ -87,18 +88,15 @@ class Sessions:
                 try:
                     if not has_same_ids(began_in, session.cluster) and has_ids(request):
                         raise LeaseNotFound("another cluster has replaced the one with this lease or revision", WRONG_CLUSTER)
-                    key = ("Idempotency-Key", f"{session.client_id}/{serial}")
+                    key = (IDEMPOTENCY_KEY, f"{session.client_id}/{serial}")
                     keyed = replace(request, headers=(*request.headers, key), is_repeatable=True, cluster=session.cluster)
                     response = await self._caller.call(keyed, deadline)
-                    if response.had_unknown_outcome and response.status in (404, 409) and _is_unsupported(response):
+                    # Another wrong login would count against the client.
+                    if response.had_unknown_outcome and response.status != 401 and not _has_expired(response):
                         response = await self._settled(keyed, key, response, deadline)
                 finally:
                     self._done(session, serial)
-                if response.status == 507 and response.had_unknown_outcome:
-                    # A full cluster rejects the retry before the session could show whether the write was done.
-                    call, detail = f"{request.method} {request.path}", problem_document(response).get("detail")
-                    raise OutcomeUnknown(f"the outcome of {call} is unknown: its retry was rejected: {detail}")
-                if response.status not in (409, 421) or problem_document(response).get("code") not in _EXPIRED:
+                if not _has_expired(response):
                     return response
                 with self._guard:
                     if self._session is session:
@@ -119,19 +117,21 @@ class Sessions:
             raise
 
     async def _settled(self, keyed: Request, key: tuple[str, str], refusal: Response, deadline: float) -> Response:
-        """Return the result of a write whose retry reached a node without support for it, or a refusal that is certain.
+        """Try to learn the outcome of a write whose retry was refused before it reached the session.
 
-        An earlier attempt may have reached an upgraded node, or may still do so. An empty transaction with the same serial
-        prevents that, or shows that it has happened.
+        An earlier attempt may have been done, or may still be. An empty transaction with the same serial prevents that, which
+        makes the refusal certain, or shows that it has happened. Without either, the refusal stays in doubt.
         """
         empty = replace(keyed, method="POST", path="/v1/txn", query="", headers=(key,), body=_NOTHING)
-        with suppress(Unavailable):
-            if (await self._caller.call(empty, deadline)).status == 200:
+        with suppress(ClientError):
+            probe = await self._caller.call(empty, deadline)
+            if probe.status == 200:
                 return replace(refusal, had_unknown_outcome=False)
-            response = await self._caller.call(keyed, deadline)
-            if response.status < 300:
-                return response
-        raise OutcomeUnknown(f"the outcome of {keyed.method} {keyed.path} is unknown: the cluster was upgraded before its retry")
+            if problem_document(probe).get("code") == "serial_reused":
+                response = await self._caller.call(keyed, deadline)
+                if is_result_of_all_attempts(keyed, response):
+                    return response
+        return refusal
 
     async def close(self, deadline: float) -> None:
         """Close the session."""
@@ -184,7 +184,7 @@ class Sessions:
         except OutcomeUnknown as error:
             raise Unavailable(f"no response in time, nothing was written; last error: {self._caller.last_error}") from error
         if response.status >= 300:
-            raise error_from(response)
+            raise error_from(replace(response, had_unknown_outcome=False))  # An unused session does no harm.
         self._session = _Session(read_session(response.body), response.cluster)
 
     def _stop_waiting(self, turn: _Turn) -> None:
@@ -230,5 +230,5 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_after_fork)
 
 
-def _is_unsupported(response: Response) -> bool:
-    return problem_document(response).get("code") in ("not_found", "upgrade_needed")
+def _has_expired(response: Response) -> bool:
+    return response.status in (409, 421) and problem_document(response).get("code") in _EXPIRED

@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+from numbers import Real
+
 from msgspec import Struct
 
 from hraft import limits
 
 #: Timeout of the first attempt of a call that may be repeated. It doubles with each further attempt.
 CLIENT_FIRST_ATTEMPT_SECONDS = 2.0
+#: That timeout while the nodes have been responding quickly. By then, the others have replaced a leader that is silent.
+CLIENT_QUICK_ATTEMPT_SECONDS = 1.0
+#: What each other call in progress, and each byte of a request, adds to it: a burst of work is no sign of a silent node.
+_SECONDS_PER_CALL = 0.005
+_SECONDS_PER_BYTE = 1 / (256 * 1024)
 #: The shortest timeout of an attempt: a TLS connection to another continent takes about as long.
 CLIENT_SHORTEST_ATTEMPT_SECONDS = 0.5
 CLIENT_RETRY_FIRST_SECONDS = 0.05
@@ -20,20 +27,67 @@ class Timeouts(Struct, frozen=True):
     timeout_seconds: float = limits.CLIENT_TIMEOUT_SECONDS
     deadline_seconds: float = limits.CLIENT_DEADLINE_SECONDS
 
+    def __post_init__(self) -> None:
+        for name in self.__struct_fields__:
+            seconds = getattr(self, name)
+            if not isinstance(seconds, Real):
+                raise TypeError(f"{name} must be a number of seconds, and not {type(seconds).__name__} {seconds!r:.80}")
+            if seconds != seconds:
+                raise ValueError(f"{name} must be a number of seconds, and not nan")
 
-def attempt_seconds(remaining_seconds: float, timeouts_count: int, longest_seconds: float, is_slow: bool = False) -> float:
-    """Return how long to wait for one node, so that an unresponsive one leaves time for the others.
+
+class ResponseTimes:
+    """The smoothed time of responses and its variation, as TCP has them for its timeout (RFC 6298)."""
+
+    def __init__(self) -> None:
+        self._mean_seconds: float | None = None
+        self._variation_seconds = 0.0
+
+    def add(self, seconds: float) -> None:
+        """Note the time of one response."""
+        mean_seconds = self._mean_seconds
+        if mean_seconds is None:
+            self._mean_seconds, self._variation_seconds = seconds, seconds / 2
+        else:
+            self._variation_seconds += (abs(seconds - mean_seconds) - self._variation_seconds) / 4
+            self._mean_seconds = mean_seconds + (seconds - mean_seconds) / 8
+
+    @property
+    def longest_seconds(self) -> float | None:
+        """A time that few responses exceed, or None before the first one."""
+        return None if self._mean_seconds is None else self._mean_seconds + 4 * self._variation_seconds
+
+
+def attempt_seconds(
+    remaining_seconds: float,
+    timeouts_count: int,
+    longest_seconds: float,
+    is_slow: bool = False,
+    *,
+    usual_seconds: float | None = None,
+    calls_count: int = 0,
+    size_bytes: int = 0,
+) -> float:
+    """Return how long to wait for one node, so that a silent one leaves time for the others.
 
     `timeouts_count` is the number of attempts of this call that have timed out. The shares are 1, 2, 4, 4 and 4 fifteenths of
-    the deadline. A stopped leader can cost four of them: the other two nodes forward to it until they have elected another one,
-    so all three seem unresponsive, and the stopped one is tried again. With a long deadline the attempts are shorter. With
-    `is_slow`, a healthy node may need seconds for the response, so the first attempt gets half of the time.
+    the deadline, because several nodes can be silent. With a long deadline the attempts are shorter. With `is_slow`, a healthy
+    node may need seconds for the response, so the first attempt gets half of the time.
+
+    `usual_seconds` is `ResponseTimes.longest_seconds`. If it is short, so is the first attempt, unless the client has many calls
+    in progress or the request is large. If it is long, the cluster is overloaded, and an early retry would add to the load.
     """
     if is_slow:
         return max(0.0, min(longest_seconds, remaining_seconds / (1 if timeouts_count else 2)))
     share_seconds = remaining_seconds / (15, 7, 3, 2, 1)[min(timeouts_count, 4)]
     doubled_seconds = CLIENT_FIRST_ATTEMPT_SECONDS * 2.0 ** min(timeouts_count, 16)
     wanted_seconds = min(max(share_seconds, CLIENT_SHORTEST_ATTEMPT_SECONDS), doubled_seconds)
+    if usual_seconds is not None:
+        if not timeouts_count:
+            load_seconds = calls_count * _SECONDS_PER_CALL + size_bytes * _SECONDS_PER_BYTE
+            wanted_seconds = min(wanted_seconds, CLIENT_QUICK_ATTEMPT_SECONDS + load_seconds)
+        # A quarter, so that the time is still enough for other nodes if this one has gone silent since.
+        wanted_seconds = max(wanted_seconds, min(usual_seconds, remaining_seconds / 4))
     return max(0.0, min(wanted_seconds, longest_seconds, remaining_seconds))
 
 

@@ -198,6 +198,10 @@ class TwistedDriver:
         self._streams.add(stream)
         return stream
 
+    def close_idle_connections(self) -> None:
+        if self._pool is not None:
+            self._pool.closeCachedConnections()
+
     async def close(self) -> None:
         for task in tuple(self._tasks):
             task.cancel()

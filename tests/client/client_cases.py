@@ -22,7 +22,7 @@ def client_on(cluster: FakeCluster, endpoints: Any = None, **options: Any) -> Cl
     http_client = HTTPClient(cluster, data_to_body_producer=RequestBody)
     driver = TwistedDriver(cluster.clock, http_client, seconds=cluster.clock.seconds, chance=Random(1).random)
     client = Client(driver, cluster.endpoints if endpoints is None else endpoints, **options)
-    client._caller.endpoints._current = 0
+    client._caller.endpoints._first = 0
     return client
 
 

@@ -18,6 +18,16 @@ class LimitTests(QueueTestCase):
         self.cluster.apply(Transaction((), (Put(b"jobs/lock-%016x" % lease, b'{"host":"old"}', lease),), ()))
         return lease
 
+    def test_a_wide_queue_is_not_kept_in_the_session(self):
+        """Large results would displace those of other writes, whose retries then have an unknown outcome."""
+        locks = self.queue(60, limit=20)
+        self.assertEqual(list(range(20)), self.holders(locks))
+        [(_, _, _, answers)] = self.cluster.store._sessions.as_of_now()
+        self.assertLess(max(answer.size_bytes for answer in answers.values()), 2500)
+        for number in (5, 0, 19):
+            self.done(locks[number].release())
+        self.assertEqual([number for number in range(23) if number not in (0, 5, 19)], self.holders(locks))
+
     def test_a_slow_holder_delays_no_other_client(self):
         """The others pass in the order of their arrival, each with its own fence."""
         locks = self.queue(30, limit=3)

@@ -14,6 +14,7 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from hraft import limits
+from hraft.client import timeouts
 from hraft.client.errors import ClientError, LockLost, LockTimeout
 from hraft.client.locks import Lock, this_program
 from hraft.client.transactions import Compare, Fence, Get, Put
@@ -283,6 +284,7 @@ class LockTests(ClientTestCase):
                 self._read_late(0 if is_free else None)
 
     def _read_late(self, timeout_seconds: int | None) -> None:
+        self.patch(timeouts, "CLIENT_QUICK_ATTEMPT_SECONDS", 2.0)  # The late response must still be awaited.
         [lock] = self.locks(1, ttl_seconds=1)
         late: Deferred[Any] = Deferred()
 

@@ -7,6 +7,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from hraft.client.errors import LockLost, LockTimeout, Refused
 from hraft.kv.commands import RevokeLease
 from tests.client.client_cases import ClientTestCase
+from tests.support.fake_cluster import Response
 
 
 class OnceTests(ClientTestCase):
@@ -62,6 +63,39 @@ class OnceTests(ClientTestCase):
         self.runs[0][1].callback(None)
         self.assertIn("may run again", str(self.failureResultOf(paused, LockLost).value))
         self.assertEqual((True, [False]), (self.successResultOf(later), self.ran("2")))
+
+    def refuse_marks(self):
+        """Let the store be full, and return a function that makes room."""
+        answer, full = self.cluster.answer, Response(507, {"code": "quota_exceeded", "detail": "full", "outcome": "not done"})
+        self.cluster.answer = lambda received: full if received.path == "/v1/txn" else answer(received)
+        return lambda: delattr(self.cluster, "answer")
+
+    def test_the_mark_is_repeated_while_the_lock_is_held(self):
+        first, second = (self.begin(self.job("1")) for _ in range(2))
+        make_room = self.refuse_marks()
+        self.runs[0][1].callback(None)
+        self.cluster.advance(100)
+        self.assertNoResult(first)
+        make_room()
+        self.cluster.advance(2)
+        self.assertEqual([True, False], [self.successResultOf(each) for each in (first, second)])
+
+    def test_the_mark_outlasts_an_outage(self):
+        first = self.begin(self.job("1", ttl_seconds=30))
+        self.cluster.down.update(self.cluster.nodes)
+        self.runs[0][1].callback(None)
+        self.cluster.advance(7)
+        self.cluster.down.clear()
+        self.cluster.advance(2)
+        self.assertTrue(self.successResultOf(first))
+        self.assertEqual([False], self.ran("1"))
+
+    def test_a_mark_that_fails_for_good_says_that_the_job_has_run(self):
+        first = self.begin(self.job("1"))
+        self.cluster.down.update(self.cluster.nodes)
+        self.runs[0][1].callback(None)
+        self.cluster.advance(30)
+        self.assertIn("the job has run", str(self.failureResultOf(first, LockLost).value))
 
     def test_a_waiting_client_that_has_lost_its_place(self):
         """It joins again, since it may have to take over."""

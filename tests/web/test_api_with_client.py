@@ -204,8 +204,10 @@ class ClientAndWebTests(SynchronousTestCase):
         self.node.leads = False
         self.node.known_leader = FakeLeaderHint()
         client = self.new_client(idempotent=False)
+        urls, send = [], client._caller.driver.send
+        client._caller.driver.send = lambda *arguments: urls.append(arguments[1]) or send(*arguments)
         Deferred.fromCoroutine(client.put("a", "1")).addErrback(lambda _: None)
-        self.assertEqual("http://host1:11001", client._caller.endpoints.leader)
+        self.assertIn("http://host1:11001/v1/kv/a?redirect", urls)
         self.node.known_leader = FakeLeaderHint(http_address=None)
         client = self.new_client(idempotent=False)
         Deferred.fromCoroutine(client.put("a", "1")).addErrback(lambda _: None)

@@ -29,7 +29,7 @@ def _endpoints(data: bytes) -> None:
         EndpointList(text, lambda: 0.0)
     except BadAddress:
         pass
-    EndpointList("http://h:1", lambda: 0.0).leader_reported(text, "http://h:1")
+    EndpointList("http://h:1", lambda: 0.0).safe_url(text, "http://h:1")
 
 
 def _answers(data: bytes) -> None:

@@ -47,7 +47,7 @@ TESTS = {
     "http": ("web/test_guard.py", "web/test_guard_hosts.py", "http", "slow/edges/test_http1.py"),
     "client": (
         "client/test_credentials.py",
-        "client/test_retry_unresponsive_nodes.py",
+        "client/test_caller_silent_nodes.py",
         "client/test_locks_foreign_keys.py",
         "cli/test_users.py",
     ),

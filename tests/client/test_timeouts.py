@@ -1,41 +1,19 @@
-"""The rules for retries."""
+"""How long attempts and pauses take."""
 
 from __future__ import annotations
 
-from typing import Any
+from datetime import timedelta
 
 import pytest
 
-from hraft.client.outcomes import Verdict, classify
-from hraft.client.timeouts import CLIENT_FIRST_ATTEMPT_SECONDS, CLIENT_RETRY_LAST_SECONDS, attempt_seconds, pause_seconds
-
-FINAL, REDIRECT, LATER, UNKNOWN = Verdict.FINAL, Verdict.REDIRECT, Verdict.RETRY, Verdict.UNKNOWN
-NOT_DONE, MAYBE = {"outcome": "not done"}, {"outcome": "unknown"}
-
-
-@pytest.mark.parametrize(
-    ("status", "problem", "read", "write"),
-    [
-        (200, {}, FINAL, FINAL),
-        (404, {"code": "key_not_found"}, FINAL, FINAL),
-        (409, MAYBE, FINAL, FINAL),
-        (307, {}, REDIRECT, REDIRECT),
-        (308, {}, REDIRECT, REDIRECT),
-        (421, NOT_DONE, REDIRECT, REDIRECT),
-        (408, {}, LATER, UNKNOWN),
-        (502, {}, LATER, UNKNOWN),
-        (503, MAYBE, LATER, UNKNOWN),
-        (503, NOT_DONE, LATER, LATER),
-        (504, {}, LATER, UNKNOWN),
-        (500, {}, UNKNOWN, UNKNOWN),
-        (500, NOT_DONE, FINAL, FINAL),
-        (429, {"code": "too_many_watchers"}, LATER, UNKNOWN),
-        (429, {"code": "too_many_leases", **NOT_DONE}, FINAL, FINAL),
-    ],
+from hraft import BlockingClient
+from hraft.client.timeouts import (
+    CLIENT_FIRST_ATTEMPT_SECONDS,
+    CLIENT_RETRY_LAST_SECONDS,
+    ResponseTimes,
+    attempt_seconds,
+    pause_seconds,
 )
-def test_what_an_answer_means(status: int, problem: dict[str, Any], read: Verdict, write: Verdict) -> None:
-    """A write without a key is only retried if the node says that it was not done."""
-    assert (read, write) == (classify(status, problem, False), classify(status, problem, True))
 
 
 @pytest.mark.parametrize("deadline_seconds", [1.0, 5.0, 30.0, 300.0])
@@ -70,3 +48,24 @@ def test_pauses_grow_and_differ() -> None:
         earliest, latest = pause_seconds(rounds_count, 0.0), pause_seconds(rounds_count, 0.999)
         assert earliest < latest <= CLIENT_RETRY_LAST_SECONDS
         assert earliest >= pause_seconds(max(0, rounds_count - 1), 0.0)
+
+
+def test_the_first_attempt_follows_the_response_times() -> None:
+    times = ResponseTimes()
+    assert 2.0 == attempt_seconds(30.0, 0, 10.0, usual_seconds=times.longest_seconds)
+    for seconds, lowest_seconds, highest_seconds in ((0.002, 1.0, 1.0), (3.0, 3.0, 4.0), (0.002, 1.0, 1.0)):
+        for _ in range(40):
+            times.add(seconds)
+        assert lowest_seconds <= attempt_seconds(30.0, 0, 10.0, usual_seconds=times.longest_seconds) <= highest_seconds
+
+
+def test_a_burst_or_a_large_request_is_not_taken_for_a_silent_node() -> None:
+    assert 2.0 == attempt_seconds(30.0, 0, 10.0, usual_seconds=0.002, calls_count=500)
+    assert 2.0 == attempt_seconds(30.0, 0, 10.0, usual_seconds=0.002, size_bytes=1_000_000)
+
+
+@pytest.mark.parametrize("name", ["deadline_seconds", "timeout_seconds"])
+@pytest.mark.parametrize("wrong", ["5", timedelta(seconds=5), None, float("nan")])
+def test_a_wrong_time_is_refused_with_its_name(name, wrong) -> None:
+    with pytest.raises((TypeError, ValueError), match=f"{name} must be a number of seconds"):
+        BlockingClient(**{name: wrong})

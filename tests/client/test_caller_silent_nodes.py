@@ -8,11 +8,11 @@ import pytest
 from twisted.internet.address import IPv4Address
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.error import ConnectingCancelledError
+from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 from twisted.web.client import ResponseDone
 
 from hraft import limits
-from hraft.client.endpoints import CLIENT_UNRESPONSIVE_SECONDS
 from hraft.client.errors import OutcomeUnknown, Unavailable
 from hraft.client.timeouts import CLIENT_FIRST_ATTEMPT_SECONDS
 from hraft.kv.commands import Set
@@ -25,7 +25,7 @@ T = TypeVar("T")
 @pytest.mark.parametrize("first", [0, 1, 2])
 @pytest.mark.parametrize("stopped", [0, 1, 2])
 def test_calls_succeed_whichever_node_has_stopped(first: int, stopped: int) -> None:
-    """`hraft --timeout 5 get` used to fail if it tried the stopped node first. A stopped leader is replaced after 1.5 s."""
+    """A stopped leader is replaced after 1.5 s."""
     cluster = FakeCluster()
     cluster.apply(Set(b"a", b"1"))
     cluster.stopped.add(cluster.nodes[stopped])
@@ -41,7 +41,6 @@ def test_calls_succeed_whichever_node_has_stopped(first: int, stopped: int) -> N
 @pytest.mark.parametrize("first", [0, 1, 2])
 @pytest.mark.parametrize("stopped", [0, 1, 2])
 def test_locks_survive_one_stopped_node(first: int, stopped: int) -> None:
-    """A renewal used to wait for one node until the lease had expired."""
     cluster = FakeCluster()
     lock = client_of(cluster, first).lock("jobs")
     assert outcome_of(cluster, lock.acquire(), 1) is not None
@@ -75,8 +74,7 @@ def test_a_write_is_repeated_with_its_key_only() -> None:
     assert 4 == outcome_of(cluster, without.put("a", "3"), 1).version, "the next write goes to another node at once"
 
 
-def test_an_unresponsive_node_is_remembered() -> None:
-    """An unresponsive node is tried last for a while, even if the others reject requests during an election."""
+def test_a_silent_node_comes_last_and_holds_up_no_round() -> None:
     cluster = FakeCluster()
     client = client_of(cluster)
     cluster.stopped.add(cluster.nodes[0])
@@ -84,13 +82,42 @@ def test_an_unresponsive_node_is_remembered() -> None:
     outcome_of(cluster, client.get("a"), 3)
     cluster.received.clear()
     cluster.faults.extend([cluster.say(503, "no_leader")] * 6)
-    assert outcome_of(cluster, client.get("a"), 3) is None
-    assert cluster.nodes[0] not in {received.node for received in cluster.received}
-    cluster.stopped.clear()
-    cluster.advance(CLIENT_UNRESPONSIVE_SECONDS)
-    cluster.faults.extend([cluster.say(503, "no_leader")] * 3)
-    outcome_of(cluster, client.get("a"), 3)
-    assert cluster.nodes[0] in {received.node for received in cluster.received}
+    assert 0 == outcome_of(cluster, client.count("a"), 3.6)
+    assert [1, 2, 0, 1, 2, 0, 1, 2, 0, 1] == [cluster.nodes.index(received.node) for received in cluster.received]
+
+
+def test_a_short_pause_stays_short_beside_a_dead_node() -> None:
+    """The node that refuses at once must not be preferred to those that were silent for a moment."""
+    cluster = FakeCluster()
+    client = client_of(cluster, deadline_seconds=5)
+    outcome_of(cluster, client.put("a", "1"), 1)
+    cluster.kill(2)
+    cluster.stopped.add(cluster.nodes[0])
+    cluster.clock.callLater(1.3, cluster.stopped.clear)
+    assert 2 == outcome_of(cluster, client.put("a", "2"), 3).version
+
+
+def test_a_silent_leader_costs_a_second_after_quick_responses() -> None:
+    cluster = FakeCluster()
+    client = client_of(cluster)
+    outcome_of(cluster, client.put("a", "1"), 1)
+    cluster.stopped.add(cluster.nodes[0])
+    cluster.clock.callLater(0.8, setattr, cluster, "leader", 1)
+    assert 2 == outcome_of(cluster, client.put("a", "2"), 1.1).version
+
+
+def test_an_overloaded_cluster_gets_each_write_once() -> None:
+    """After the first slow response, the client waits for as long as the others have taken."""
+    cluster = FakeCluster()
+    client = client_of(cluster)
+    outcome_of(cluster, client.put("a", "0"), 1)
+    cluster.faults.extend([lambda received: deferLater(cluster.clock, 3, cluster.answer, received)] * 100)
+    for _ in range(2):
+        outcome_of(cluster, client.put("a", "1"), 10)
+    cluster.received.clear()
+    for _ in range(20):
+        assert outcome_of(cluster, client.put("a", "2"), 7) is not None
+    assert 20 == len(cluster.received)
 
 
 def test_all_nodes_are_unresponsive() -> None:
@@ -220,7 +247,7 @@ def test_a_busy_watch_stays_where_it_is() -> None:
     Deferred.fromCoroutine(watch.__anext__()).addErrback(lambda failure: failure.trap(StopAsyncIteration))
     cluster.faults.append(cluster.hang)
     reading = Deferred.fromCoroutine(client.get("b"))
-    cluster.advance(1, step=0.1)
+    cluster.advance(0.5, step=0.1)
     cluster.streams[0].send({"type": "progress", "revision": 0})
     cluster.advance(3, step=0.1)
     assert reading.called
@@ -305,13 +332,12 @@ def test_one_node_that_was_asked_for_has_no_more_than_the_deadline() -> None:
 
 
 def test_a_named_leader_that_is_down_does_not_end_redirects() -> None:
-    """Only for a leader address that the user has not configured do nodes forward requests."""
     cluster = FakeCluster()
     client = client_of(cluster, 1)
     outcome_of(cluster, client.put("a", "1"), 1)
     cluster.kill(0)
     cluster.leader = 2
-    for version in (2, 3):
+    for version in (2, 3, 4):
         assert version == outcome_of(cluster, client.put("a", "1"), 1).version
     assert [cluster.nodes[2]] * 2 == [received.node for received in cluster.received if received.method == "PUT"][-2:]
     assert "redirect" in cluster.received[-1].query

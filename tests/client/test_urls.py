@@ -38,16 +38,9 @@ class EndpointTests(TestCase):
     def test_a_node_that_points_to_no_url_is_not_followed(self) -> None:
         """A node that reports an invalid address for the leader does not break the client."""
         for text in NO_URLS:
-            self.assertFalse(EndpointList("http://h:1", lambda: 0.0).leader_reported(text, "http://h:1"))
+            self.assertIsNone(EndpointList("http://h:1", lambda: 0.0).safe_url(text, "http://h:1"))
 
     def test_an_endpoint_may_have_a_path(self) -> None:
         """But not that of the keys: a put of `a` would write the key `v1/kv/a`."""
         self.assertEqual(("http://h:1/a", "https://h:443/a/b"), EndpointList("h:1/a/, https://h/a/b", lambda: 0.0).urls)
         self.assertRaisesRegex(BadAddress, "omit /v1/kv", parse_endpoint, "http://h:1/v1/kv")
-
-    def test_a_client_stays_with_endpoints_that_have_a_path(self) -> None:
-        """The own port of the leader would bypass the application or proxy, and often cannot be reached."""
-        endpoints = EndpointList("http://h:1/store", lambda: 0.0)
-        self.assertFalse(endpoints.follows_leader)
-        self.assertFalse(endpoints.leader_reported("http://leader:2", "http://h:1/store"))
-        self.assertEqual("http://h:1/store", endpoints.choose(to_leader=True))

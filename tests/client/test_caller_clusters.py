@@ -139,6 +139,13 @@ class ReplacedClusterTests(ClientTestCase):
         found = self.done(self.client.get("a"))
         self.assertEqual(b"2", found and found.value)
 
+    def test_a_restore_before_the_first_write_is_not_taken_for_two_clusters(self) -> None:
+        self.cluster.faults.extend([self.cluster.passed, self.cluster.say(503, "no_leader")] * 2)
+        for _ in range(3):
+            self.done(self.client.get("a"), 1)
+        self.replace(RESTORED)
+        self.done(self.client.put("a", "1"), 1)
+
     def test_a_restored_cluster_keeps_leases(self) -> None:
         """Clients that still run renew them (docs/recovery.md)."""
         lease = self.done(self.client.lease())
@@ -151,7 +158,7 @@ class ReplacedClusterTests(ClientTestCase):
 class ReportedLeaderTests(ClientTestCase):
     def test_a_reported_leader_that_does_not_lead_is_not_followed_again(self) -> None:
         """The other nodes may report it until they notice. They forward the write meanwhile."""
-        self.client._caller.endpoints._current = 1
+        self.client._caller.endpoints._first = 1
         self.cluster.faults.extend([self.cluster.passed, self.cluster.passed, self.cluster.say(503, "no_leader", "not done")])
         self.done(self.client.put("a", "1"), 1)
         self.assertNotIn("redirect", self.requests("PUT")[-1].query)

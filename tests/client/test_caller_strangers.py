@@ -1,12 +1,10 @@
-"""Addresses that do not lead to the API: a port that requires HTTPS, another program, a leader that only nodes can reach."""
+"""Addresses that do not lead to the API: a port that requires HTTPS, or another program."""
 
 from __future__ import annotations
 
 import pytest
 from twisted.internet.defer import succeed
-from twisted.internet.task import Clock
 
-from hraft.client.endpoints import EndpointList
 from hraft.client.errors import BadResponse, OutcomeUnknown
 from hraft.client.messages import Request
 from hraft.kv.commands import Set
@@ -50,24 +48,3 @@ def test_a_call_ends_if_no_endpoint_serves_the_api():
     cluster = FakeCluster()
     write = Request("PUT", "/v1/kv/a", body=b"1", is_write=True)
     assert isinstance(call(cluster, write, cluster.lose_answer, *[stranger(400)] * 3), OutcomeUnknown)
-
-
-def test_an_unreachable_leader_is_avoided_for_longer_each_time():
-    """Calls that fail together count once. The time has a limit, and begins anew when a leader is reached."""
-    clock = Clock()
-    endpoints = EndpointList("http://balancer:1", clock.seconds)
-
-    def avoided_seconds():
-        began_at = clock.seconds()
-        for _ in range(3):
-            endpoints.leader_reported("http://leader:1", "http://balancer:1")
-            endpoints.failed("http://leader:1", is_unreachable=True)
-        endpoints.served("http://balancer:1")
-        while not endpoints.follows_leader:
-            clock.advance(10)
-        return clock.seconds() - began_at
-
-    assert [30, 60, 120, 240, 480, 960, 1920, 3600, 3600] == [avoided_seconds() for _ in range(9)]
-    endpoints.leader_reported("http://leader:1", "http://balancer:1")
-    endpoints.served("http://leader:1")
-    assert 30 == avoided_seconds()
