@@ -14,7 +14,7 @@ from hraft.testing import Cluster, SafetyViolation
 from tests.support.paths import ROOT
 
 PAGE = ROOT / "docs" / "simulation.md"
-[EXAMPLE] = re.findall(r"```python\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)
+[PROGRAM, CURE, EXAMPLE] = re.findall(r"```python\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)
 EXAMPLE_TESTS = re.findall(r"^def (test_\w+)", EXAMPLE, re.MULTILINE)
 
 
@@ -24,6 +24,26 @@ def test_documented_example(name: str, hraft_cluster: Callable[..., Cluster]) ->
     namespace: dict[str, Any] = {}
     exec(compile(EXAMPLE, str(PAGE), "exec"), namespace)
     namespace[name](hraft_cluster)
+
+
+def failures_of_the_documented_program(hraft_cluster, *blocks):
+    """Yield the error for each seed of the page that fails."""
+    namespace = {}
+    exec(compile("\n".join(blocks), str(PAGE), "exec"), namespace)
+    test = namespace["test_the_seat_is_sold_once"]
+    for seed in test.pytestmark[0].args[1]:
+        try:
+            test(hraft_cluster, seed)
+        except AssertionError as error:
+            yield error
+
+
+def test_a_seed_finds_the_mistake_of_the_documented_program(hraft_cluster):
+    assert AssertionError is type(next(failures_of_the_documented_program(hraft_cluster, PROGRAM)))
+
+
+def test_the_documented_cure_passes_with_each_seed(hraft_cluster):
+    assert [] == list(failures_of_the_documented_program(hraft_cluster, PROGRAM, CURE))
 
 
 def test_documented_methods_exist() -> None:
