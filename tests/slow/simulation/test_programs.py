@@ -310,6 +310,16 @@ def test_an_exception_that_nobody_has_retrieved_is_raised(simulated, start):
         simulated.run(main())
 
 
+def test_the_exception_of_a_forgotten_gather_is_raised_if_it_is_part_of_a_reference_cycle(simulated):
+    async def main():
+        cycle = [asyncio.gather(fail(KeyError("overlooked")))]
+        cycle.append(cycle)
+        await asyncio.sleep(1)
+
+    with pytest.raises(KeyError, match="overlooked"):
+        simulated.run(main())
+
+
 def test_an_exception_that_is_retrieved_late_is_not_raised(simulated):
     async def main():
         task = asyncio.create_task(fail(KeyError()))
