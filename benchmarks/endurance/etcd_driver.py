@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncGenerator, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any
 
 import aetcd
@@ -87,9 +88,17 @@ class EtcdDriver(Driver):
             return int((await self.client.lease(TTL_SECONDS)).id)
 
     async def renew(self, lease: int) -> None:
-        with grpc_errors():
-            response = await self.client.refresh_lease(lease)
-        if response is None:
+        # `Client.refresh_lease` of aetcd abandons its stream, whose tasks can then stay in memory.
+        await self.client.connect()
+        stream = rpc.LeaseStub(self.client.channel).LeaseKeepAlive()
+        try:
+            with grpc_errors():
+                with suppress(asyncio.InvalidStateError):  # The stream has ended, and reading it tells why.
+                    await stream.write(rpc.LeaseKeepAliveRequest(ID=lease))
+                response = await stream.read()
+        finally:
+            stream.cancel()
+        if not response:
             raise Failed("no response to a renewal")
         if response.TTL <= 0:
             raise LeaseGone

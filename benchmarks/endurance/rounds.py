@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import gc
 import logging
-import os
 import resource
 import signal
 import sys
@@ -24,7 +22,7 @@ from benchmarks.endurance.hraft_driver import AsyncioDriver, BlockingDriver, Twi
 from benchmarks.endurance.http_driver import HttpDriver
 from benchmarks.endurance.nodes import OUTAGE_SECONDS, Nodes
 from benchmarks.endurance.probes import PROBES, try_probe
-from benchmarks.endurance.usage import Traffic, Usage, busiest_since, traffic, usage_of
+from benchmarks.endurance.usage import Traffic, Usage, busiest_since, own_usage, traffic
 from benchmarks.endurance.workload import Workload, together
 from benchmarks.systems import checkout_of
 from hraft.http import http2
@@ -44,6 +42,8 @@ CROWD_CALLS_COUNT = 3
 CROWD_VALUE_BYTES = 500
 #: Growth from one third of a run to the next that is not reported. The pools of the clients vary by the size of a crowd.
 ALLOWANCE = Usage(memory_mib=16.0, files_count=CROWD_COUNT)
+#: The same for the memory of the clients, of which only the allocated part counts.
+CLIENTS_ALLOWANCE_MIB = 4.0
 #: Files that a process may have in addition to those of the beginning when all clients are closed.
 LEFT_FILES_COUNT = 20
 
@@ -78,7 +78,8 @@ class Run:
         await _while(self._check_files(), [self._supervise()])
         self._print_usage()
         for name, samples in self._samples.items():
-            check_growth(f"the memory (MiB) of {name}", [each.memory_mib for each in samples], ALLOWANCE.memory_mib)
+            allowance_mib = CLIENTS_ALLOWANCE_MIB if name == "clients" else ALLOWANCE.memory_mib
+            check_growth(f"the memory (MiB) of {name}", [each.memory_mib for each in samples], allowance_mib)
             check_growth(f"the number of open files of {name}", [each.files_count for each in samples], ALLOWANCE.files_count)
         for probe in PROBES:
             if minutes or not probe.is_long:
@@ -177,7 +178,6 @@ class Run:
         """Without clients, each process has as many open files as at the beginning. This also finds leaks in one round."""
 
         def compare() -> None:
-            gc.collect()  # A response that was abandoned closes its socket when it is collected.
             for name, usage in self._usages().items():
                 if usage.files_count > self._at_start[name].files_count + LEFT_FILES_COUNT:
                     raise Failed(f"growth of {name}: from {self._at_start[name]} to {usage}")
@@ -187,7 +187,7 @@ class Run:
     # --- figures ---------------------------------------------------------------------------------
 
     def _usages(self) -> dict[str, Usage]:
-        return {**{node.name: self._nodes.usage(node) for node in self._nodes.all}, "clients": usage_of(os.getpid())}
+        return {**{node.name: self._nodes.usage(node) for node in self._nodes.all}, "clients": own_usage()}
 
     def _print(self, text: str) -> None:
         print(f"{time.monotonic() - self._began_seconds:5.0f} s  {text}", flush=True)

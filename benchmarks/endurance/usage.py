@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import ctypes
+import gc
 import os
 import socket
 import struct
+import sys
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -12,6 +15,8 @@ from benchmarks.processes import resident_mib
 
 #: `tcpi_bytes_acked` and `tcpi_bytes_received` of `struct tcp_info`.
 _TCP_INFO = struct.Struct("120xQQ")
+#: An estimate of the size of a small object. Python only counts them.
+_BLOCK_BYTES = 100
 
 
 class Usage(NamedTuple):
@@ -29,6 +34,32 @@ class Traffic(NamedTuple):
 
 def usage_of(pid: int) -> Usage:
     return Usage(resident_mib(pid), len(os.listdir(f"/proc/{pid}/fd")))
+
+
+class _MallocInfo(ctypes.Structure):
+    """`struct mallinfo2` of glibc."""
+
+    _fields_ = (
+        ("unused_first", 4 * ctypes.c_size_t),
+        ("mapped_bytes", ctypes.c_size_t),
+        ("unused_middle", 2 * ctypes.c_size_t),
+        ("allocated_bytes", ctypes.c_size_t),
+        ("unused_last", 2 * ctypes.c_size_t),
+    )
+
+
+def own_usage() -> Usage:
+    """Return the memory that this process has allocated and not freed. Without glibc, return the resident memory.
+
+    The resident memory grows for a long time without any leak: each thread of a crowd leaves freed memory in its arena.
+    """
+    gc.collect()  # This also closes the sockets of abandoned responses.
+    usage, read_info = usage_of(os.getpid()), getattr(ctypes.CDLL(None), "mallinfo2", None)
+    if read_info is None:
+        return usage
+    read_info.restype = _MallocInfo
+    info = read_info()
+    return usage._replace(memory_mib=(info.allocated_bytes + info.mapped_bytes + sys.getallocatedblocks() * _BLOCK_BYTES) / 2**20)
 
 
 def traffic() -> dict[int, Traffic]:
