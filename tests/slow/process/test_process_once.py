@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import re
 import shlex
+import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta, timezone
+from itertools import count
 
 import pytest
 
@@ -116,6 +118,78 @@ def test_other_machines_take_over(cluster):
         for each in machines:
             with each:
                 each.kill()
+
+
+@pytest.fixture
+def begin_job(cluster):
+    """Starts a machine whose job prints a line, and succeeds when it has read one. The job has no "#!"."""
+    job, machines = cluster.folder / "job", []
+    job.write_text("echo runs; read line; exit 0\n")
+    job.chmod(0o755)
+
+    def begin(*options):
+        machines.append(start(cluster, "once", "billing", "--period", "2027-03", *options, "--", str(job)))
+        wait_until(lambda: [len(machines) - 1] == waiting_counts(cluster.nodes[0]), "it has joined")
+        if len(machines) == 1:
+            assert "runs\n" == machines[0].stdout.readline()
+        return machines[-1]
+
+    yield begin
+    for each in machines:
+        with each:
+            each.kill()
+
+
+def fill(node):
+    numbers = count()
+    for size_bytes in (200_000, 20_000, 2000, 200, 0):
+        while 507 != node.ask("PUT", f"/v1/kv/f/{next(numbers)}", b"x" * size_bytes).status:
+            pass
+
+
+def finish_without_a_mark(machine):
+    """Let the job succeed, and wait until the command says that it cannot mark it."""
+    machine.stdin.write("\n")
+    machine.stdin.flush()
+    assert any("the job has run" in line for line in iter(machine.stderr.readline, ""))
+
+
+def test_a_full_store_does_not_make_the_waiting_machines_repeat_the_job(cluster, begin_job):
+    node = cluster.node("--inmem", "--quota-mib", "1").start().wait_until_started()
+    machines = [begin_job() for _ in range(3)]
+    fill(node)
+    finish_without_a_mark(machines[0])
+    assert 200 == node.ask("DELETE", "/v1/kv?prefix=f/").status
+    assert [(0, "")] * 3 == [ended(each)[:2] for each in machines]
+
+
+def test_a_node_that_is_down_when_the_job_ends_does_not_make_it_run_again(cluster, begin_job):
+    node = cluster.node().start().wait_until_started()
+    machines = [begin_job("--ttl", "60") for _ in range(2)]
+    node.kill()
+    finish_without_a_mark(machines[0])
+    node.start()
+    assert [(0, "")] * 2 == [ended(each)[:2] for each in machines]
+
+
+def test_a_mark_that_fails_for_good_ends_as_a_lost_lock(cluster, begin_job):
+    """The exit codes 3 and 5 would say that nothing was done."""
+    node = cluster.node("--inmem").start().wait_until_started()
+    machine = begin_job("--ttl", "5")
+    node.kill()
+    code, _, errors = ended(machine)
+    assert 6 == code
+    assert "the job has run" in errors.splitlines()[-1]
+
+
+@pytest.mark.parametrize(("number", "is_full"), [(signal.SIGINT, True), (signal.SIGTERM, False)])
+def test_a_signal_ends_the_wait_for_the_mark(cluster, begin_job, number, is_full):
+    node = cluster.node("--inmem", "--quota-mib", "1").start().wait_until_started()
+    machine = begin_job("--ttl", "600")
+    fill(node) if is_full else node.kill()
+    finish_without_a_mark(machine)
+    machine.send_signal(number)
+    assert 128 + number == ended(machine)[0]
 
 
 def test_permissions_by_prefix(cluster, tmp_path):
