@@ -114,7 +114,7 @@ class Faults:
     async def _restore(self, down_seconds: float) -> None:
         world, history = self._world, self._world.history
         backup, restores_count = history.backup(), self._restores_count
-        if self._random.random() < 0.5:
+        if self._random.random() < 0.7:
             await asyncio.sleep(_BACKUP_AGE_SECONDS)
         if restores_count != self._restores_count:
             return

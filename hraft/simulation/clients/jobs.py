@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass, field
 from random import Random
 
 from hraft.client.errors import (
@@ -25,6 +26,7 @@ from hraft.simulation.clients.history import DATA
 from hraft.simulation.clients.program import Program
 from hraft.simulation.clients.progress import Copy
 from hraft.simulation.clients.truth import COUNTERS, DOOMED, VALUES
+from hraft.simulation.trace import Violation
 
 _READ_RULE = "a read shows a state of its time"
 _MIRROR_RULE = "a mirror only shows states that existed, in their order"
@@ -189,6 +191,23 @@ async def mirror(program: Program, random: Random) -> None:
                             position = world.history.position
                             await copied.sync()
                             look(position)
+
+
+@dataclass(frozen=True)
+class _Settings:
+    counter: dict[str, int] = field(default_factory=dict)
+
+
+async def settings(program: Program, random: Random) -> None:
+    """Keep the counters in a model for a while."""
+    world, position = program.world, program.world.history.position
+    async with program.client.mirror(DATA, model=_Settings) as mirrored:
+        for _ in range(random.randint(1, 20)):
+            shown = {COUNTERS + name.encode(): b"%d" % number for name, number in mirrored.value.counter.items()}
+            states = (state.records.items() for state in world.history.states[position:])
+            if not any(shown == {key: record.value for key, record in state if key.startswith(COUNTERS)} for state in states):
+                raise Violation(_MIRROR_RULE, f"{program.name} sees {mirrored.value}")
+            await asyncio.sleep(1)
 
 
 async def operate(program: Program, random: Random) -> None:

@@ -8,9 +8,9 @@ from typing import NamedTuple
 
 PROGRAMS_COUNT = 3
 #: Faults come in bursts. Progress is judged in the calm between them, and while those go on that leave a way to the cluster.
-BURSTS_AT_SECONDS = (10, 25, 40, 55)
+BURSTS_AT_SECONDS = (8, 22, 36)
 #: No job begins after this time.
-JOBS_SECONDS = 70.0
+JOBS_SECONDS = 50.0
 #: `hraft.simulation.clients.faults` describes them.
 FAULT_KINDS = (
     *("kill", "power", "pause", "partition", "restore", "full_store", "rights", "old_release"),
@@ -18,7 +18,9 @@ FAULT_KINDS = (
 )
 #: Faults that matter most together: the first leaves an outcome unknown, and the second refuses the retry.
 _PAIRS = (("lost_responses", "old_release"), ("lost_responses", "rights"), ("lost_responses", "full_store"))
-JOB_KINDS = ("count", "keys", "lease", "lock", "semaphore", "elect", "once", "watch", "mirror", "observe", "operate")
+JOB_KINDS = ("count", "keys", "lease", "lock", "semaphore", "elect", "once", "watch", "mirror", "settings", "observe", "operate")
+#: Jobs that a world always has with these faults, because they would meet too rarely by chance.
+_JOB_FOR_FAULT = {"full_store": "once", "restore": "mirror"}
 #: The endpoints: all nodes; one node; a balancer that the nodes advertise; a balancer before nodes that clients cannot reach.
 WAYS = ("all", "one", "balancer", "hidden")
 
@@ -64,18 +66,20 @@ def draw_plan(seed: int) -> Plan:
     """Draw a plan. It has some kinds of faults and jobs and not others, because one that comes with all others hides."""
     chance = Random(f"{seed}/plan")
     nodes_count = chance.choice((1, 3, 3, 3, 3, 3, 5))
-    groups = [("kill",), *chance.sample([*((kind,) for kind in FAULT_KINDS), *_PAIRS], chance.randint(1, 4))]
+    groups = [("kill",), *chance.sample([*((kind,) for kind in FAULT_KINDS), *_PAIRS], chance.randint(2, 4))]
     faults = []
     for burst_at_seconds in BURSTS_AT_SECONDS:
-        for group in chance.choices(groups, k=chance.randint(1, 3)):
+        for group in chance.choices(groups, k=chance.randint(2, 3)):
             at_seconds, program = burst_at_seconds + chance.uniform(0, 3), chance.randrange(PROGRAMS_COUNT)
             for kind in group:
                 seconds = chance.uniform(*chance.choice(((0.5, 6), (0.5, 6), (10, 40))))
                 node = None if chance.random() < 0.4 else chance.randrange(nodes_count)
                 faults.append(Fault(round(at_seconds, 1), kind, round(seconds, 1), node, program))
                 at_seconds += chance.uniform(0, 1.5)
-    kinds = chance.sample(JOB_KINDS, chance.randint(3, 6))
-    jobs = [Job(program, kind) for kind in dict.fromkeys(("count", *kinds)) for program in range(PROGRAMS_COUNT)]
+    kinds = ["count", *chance.sample(JOB_KINDS, chance.randint(2, 5))]
+    kinds += [_JOB_FOR_FAULT[fault.kind] for fault in faults if fault.kind in _JOB_FOR_FAULT]
+    kinds += ["elect"] if "observe" in kinds else []
+    jobs = [Job(program, kind) for kind in dict.fromkeys(kinds) for program in range(PROGRAMS_COUNT)]
     return Plan(
         seed=seed,
         nodes_count=nodes_count,

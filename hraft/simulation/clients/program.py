@@ -29,6 +29,8 @@ class Program:
         self.world = world
         self.name = name
         self.ttl_seconds = chance.choice((5, 10, 15))
+        #: Some programs begin late, so that their clients make the first calls in the middle of faults.
+        self.idle_seconds = chance.choice((0, 0, 0, chance.uniform(8, 24)))
         self._deadline_seconds = chance.choice((5, 5, 30))
         self._is_idempotent = chance.random() < 0.9
         hosts = {"all": list(world.nodes), "one": [chance.choice(list(world.nodes))]}.get(world.plan.way, [BALANCER])

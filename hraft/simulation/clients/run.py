@@ -24,6 +24,7 @@ _JOBS: dict[str, Callable[[Program, Random], Awaitable[None]]] = {
     "keys": jobs.keys,
     "watch": jobs.watch,
     "mirror": jobs.mirror,
+    "settings": jobs.settings,
     "operate": jobs.operate,
     "lease": recipe_jobs.lease,
     "lock": recipe_jobs.lock,
@@ -88,7 +89,7 @@ def _is_waiting(program: Program) -> bool:
 
 async def _repeat(program: Program, kind: str) -> None:
     chance = program.world.stream(f"{program.name}/{kind}")
-    await asyncio.sleep(chance.uniform(0, 12))
+    await asyncio.sleep(program.idle_seconds + chance.uniform(0, 8))
     while program.now_seconds < JOBS_SECONDS:
         program.world.marks[f"the job {kind}"] += 1
         with jobs.tolerating(program):

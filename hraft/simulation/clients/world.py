@@ -18,7 +18,7 @@ from hraft.http.messages import Request
 from hraft.kv.growth import may_grow, most_growth_bytes
 from hraft.kv.users import User
 from hraft.limits import StoreLimits
-from hraft.node.interface import Quota, Timing
+from hraft.node.interface import Quota, SnapshotPolicy, Timing
 from hraft.simulation.clients.history import History
 from hraft.simulation.clients.plan import PROGRAMS_COUNT, Plan
 from hraft.simulation.clients.routes import BALANCER, ActiveFaults, FaultyRoutes
@@ -50,6 +50,7 @@ class ClientWorld(World, Observer):
             nodes_count=plan.nodes_count,
             timing=chance.choice((Timing(0.15, 1, 4), Timing(0.3, 1, 5))),  # Long ticks, because they cost most of the time.
             store_limits=StoreLimits(history_events_count=chance.choice((20, 50_000))),
+            snapshot_policy=SnapshotPolicy(entries_count=100, kept_entries_count=20),
             core_settings={},
             disk_seconds=(0.0005, 0.005),
             release_level=FEATURE_LEVEL,
