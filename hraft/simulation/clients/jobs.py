@@ -81,7 +81,7 @@ def cancelled_after(program: Program, seconds: float | None) -> Iterator[None]:
 
 
 async def count(program: Program, random: Random) -> None:
-    """Increment counters, sometimes many at once, which leaves many idle connections."""
+    """Increment counters, sometimes several at once."""
 
     async def increment(key: bytes, is_in_transaction: bool, patience_seconds: float | None) -> None:
         with tolerating(program), cancelled_after(program, patience_seconds), program.write() as write:
@@ -96,6 +96,17 @@ async def count(program: Program, random: Random) -> None:
             for _ in range(random.choice((1, 1, 1, 1, 2, 8)))
         )
     )
+
+
+async def flood(program: Program, random: Random) -> None:
+    """Make many calls at once, which leaves many idle connections."""
+
+    async def read() -> None:
+        with tolerating(program):
+            await program.client.get(COUNTERS + b"0", level="stale")
+
+    await asyncio.gather(*(read() for _ in range(30)))
+    await asyncio.sleep(random.uniform(10, 25))
 
 
 async def keys(program: Program, random: Random) -> None:

@@ -16,11 +16,27 @@ FAULT_KINDS = (
     *("kill", "power", "pause", "partition", "restore", "full_store", "rights", "old_release"),
     *("cut", "stale_names", "refusing_proxy", "silent_proxy", "forget", "lossy", "lost_responses", "slow", "overload", "freeze"),
 )
+#: Faults that leave a way to the cluster, which the client has to find. They are twice as common, and mostly last long.
+_DETOURS = ("stale_names", "refusing_proxy", "silent_proxy", "forget")
 #: Faults that matter most together: the first leaves an outcome unknown, and the second refuses the retry.
 _PAIRS = (("lost_responses", "old_release"), ("lost_responses", "rights"), ("lost_responses", "full_store"))
-JOB_KINDS = ("count", "keys", "lease", "lock", "semaphore", "elect", "once", "watch", "mirror", "settings", "observe", "operate")
+JOB_KINDS = (
+    "count",
+    "flood",
+    "keys",
+    "lease",
+    "lock",
+    "semaphore",
+    "elect",
+    "once",
+    "watch",
+    "mirror",
+    "settings",
+    "observe",
+    "operate",
+)
 #: Jobs that a world always has with these faults, because they would meet too rarely by chance.
-_JOB_FOR_FAULT = {"full_store": "once", "restore": "mirror"}
+_JOB_FOR_FAULT = {"full_store": "once", "forget": "flood", "restore": "mirror"}
 #: The endpoints: all nodes; one node; a balancer that the nodes advertise; a balancer before nodes that clients cannot reach.
 WAYS = ("all", "one", "balancer", "hidden")
 
@@ -66,13 +82,14 @@ def draw_plan(seed: int) -> Plan:
     """Draw a plan. It has some kinds of faults and jobs and not others, because one that comes with all others hides."""
     chance = Random(f"{seed}/plan")
     nodes_count = chance.choice((1, 3, 3, 3, 3, 3, 5))
-    groups = [("kill",), *chance.sample([*((kind,) for kind in FAULT_KINDS), *_PAIRS], chance.randint(2, 4))]
+    groups = [("kill",), *chance.sample([*((kind,) for kind in FAULT_KINDS + _DETOURS), *_PAIRS], chance.randint(2, 4))]
     faults = []
     for burst_at_seconds in BURSTS_AT_SECONDS:
         for group in chance.choices(groups, k=chance.randint(2, 3)):
             at_seconds, program = burst_at_seconds + chance.uniform(0, 3), chance.randrange(PROGRAMS_COUNT)
             for kind in group:
-                seconds = chance.uniform(*chance.choice(((0.5, 6), (0.5, 6), (10, 40))))
+                is_long = chance.random() < (0.7 if kind in _DETOURS else 0.3)
+                seconds = chance.uniform(10, 40) if is_long else chance.uniform(0.5, 6)
                 node = None if chance.random() < 0.4 else chance.randrange(nodes_count)
                 faults.append(Fault(round(at_seconds, 1), kind, round(seconds, 1), node, program))
                 at_seconds += chance.uniform(0, 1.5)

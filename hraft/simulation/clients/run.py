@@ -21,6 +21,7 @@ from hraft.simulation.trace import Violation
 
 _JOBS: dict[str, Callable[[Program, Random], Awaitable[None]]] = {
     "count": jobs.count,
+    "flood": jobs.flood,
     "keys": jobs.keys,
     "watch": jobs.watch,
     "mirror": jobs.mirror,

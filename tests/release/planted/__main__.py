@@ -45,7 +45,7 @@ def find(bug: PlantedBug, options: argparse.Namespace) -> Finding:
         if not options.worlds_only:
             test = found_by_tests(Path(folder), bug.area)
         if not (options.tests_first and test) and (options.all_worlds or not bug.unseen):
-            found = found_by_simulator(Path(folder), options.seeds, options.seconds, options.limit)
+            found = found_by_simulator(Path(folder), options.seeds, options.seconds, options.limit, bug.area)
             worlds, broken = (str(found.count), found.rule) if found.rule else (f"> {found.count}", "")
             if found.rule == "unhandled exception":
                 broken += f": {found.what.partition(':')[0].rpartition('.')[2]}"

@@ -82,7 +82,7 @@ LEASES = (
     ),
 )
 
-_NO_CLIENT = "HTTP clients are not simulated"
+_NO_INTRUDER = "no simulated program touches the keys of a lock"
 RECIPES = (
     bug(
         "C12a",
@@ -90,7 +90,6 @@ RECIPES = (
         "client/caller",
         "if request.is_write and not request.is_repeatable:",
         "if True:",
-        unseen=_NO_CLIENT,
     ),
     bug(
         "C12b",
@@ -98,7 +97,6 @@ RECIPES = (
         "client/caller",
         "            if not self._request.is_repeatable:\n",
         "            if False:\n",
-        unseen=_NO_CLIENT,
     ),
     bug(
         "C13a",
@@ -106,7 +104,7 @@ RECIPES = (
         "client/lock_queue",
         'return pair is not None and pair.lease is not None and pair.key == prefix + b"%016x" % pair.lease',
         "return pair is not None",
-        unseen=_NO_CLIENT,
+        unseen=_NO_INTRUDER,
     ),
     bug(
         "C13b",
@@ -114,7 +112,7 @@ RECIPES = (
         "client/lock_queue",
         "        self.lease._key = self.key\n",
         "",
-        unseen=_NO_CLIENT,
+        unseen=_NO_INTRUDER,
     ),
 )
 
@@ -190,6 +188,6 @@ WATCHES = (
         "web/store/watch_hub",
         "store.kept_revision > watcher.position:",
         "store.kept_revision > watcher.position + 1:",
-        unseen=_NO_CLIENT,
+        unseen="no simulated watcher reads slowly",
     ),
 )

@@ -48,6 +48,9 @@ TESTS = {
     "client": (
         "client/test_credentials.py",
         "client/test_caller_silent_nodes.py",
+        "client/test_endpoints.py",
+        "client/test_outcomes.py",
+        "client/test_once.py",
         "client/test_locks_foreign_keys.py",
         "cli/test_users.py",
     ),
@@ -66,6 +69,7 @@ _LAST = ("test_transcripts.py", "test_node_fuzz.py")
 _WORLDS = f"""
 import json, resource, signal, sys, time
 from hraft.simulation.__main__ import run_quietly
+from hraft.simulation.clients.plan import draw_plan
 from hraft.simulation.shape import Selection
 
 class NoEnd(Exception):
@@ -80,7 +84,7 @@ seeds_count, seconds, deadline = int(sys.argv[1]), float(sys.argv[2]), time.mono
 seed = 0
 while seed < seeds_count and time.monotonic() < deadline:
     signal.setitimer(signal.ITIMER_PROF, {WORLD_CPU_SECONDS}, 1)
-    outcome = run_quietly(Selection(seed, seconds))
+    outcome = run_quietly(draw_plan(seed) if sys.argv[4] == "client" else Selection(seed, seconds))
     signal.setitimer(signal.ITIMER_PROF, 0)
     seed += 1
     if not outcome.passed:
@@ -101,10 +105,13 @@ class Worlds:
     what: str
 
 
-def found_by_simulator(folder: Path, seeds_count: int, seconds: float, limit_seconds: float) -> Worlds:
-    """Run worlds of this number of simulated `seconds`, beginning with seed 0; start none after `limit_seconds`."""
+def found_by_simulator(folder: Path, seeds_count: int, seconds: float, limit_seconds: float, area: str = "") -> Worlds:
+    """Run worlds of this number of simulated `seconds`, beginning with seed 0; start none after `limit_seconds`.
+
+    For the area `client`, they are worlds with real clients, which have their own duration.
+    """
     timeout_seconds = limit_seconds + 10 * WORLD_CPU_SECONDS
-    arguments = (str(seeds_count), str(seconds), str(limit_seconds))
+    arguments = (str(seeds_count), str(seconds), str(limit_seconds), area)
     status, output = run_planted(folder, [sys.executable, "-c", _WORLDS, *arguments], timeout_seconds)
     if status:
         raise RuntimeError(f"the simulator itself ends with status {status}: {output[-1000:]}")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.release.planted import bugs_of_access as access
+from tests.release.planted import bugs_of_clients as clients
 from tests.release.planted import bugs_of_coming_and_going as coming_and_going
 from tests.release.planted import bugs_of_disks as disks
 from tests.release.planted import bugs_of_elections as elections
@@ -37,6 +38,7 @@ BUGS: tuple[PlantedBug, ...] = (
     *etcd.ETCD,
     *time.LEASES,
     *time.RECIPES,
+    *clients.CLIENTS,
     *time.LEASE_READS,
     *time.WATCHES,
     *tls.TLS,

@@ -1,0 +1,58 @@
+"""How the client chooses a node, and what it reports. Data only, see `planted_bug`."""
+
+from tests.release.planted.planted_bug import bug
+
+CLIENTS = (
+    bug(
+        "C20a",
+        "a client with several endpoints never lets a follower forward a write",
+        "client/caller",
+        "        if way.may_redirect:\n",
+        "        if way.may_redirect or (request.is_redirected and len(caller.endpoints) > 1):\n",
+    ),
+    bug(
+        "C20b",
+        "a redirect to the address that was just asked is followed for ever",
+        "client/endpoints",
+        "        url = endpoints.safe_url(address, way.url)\n",
+        "        url = endpoints.safe_url(address, way.url)\n"
+        "        if url == way.url:\n            self._next = way\n            return True\n",
+    ),
+    bug(
+        "C20c",
+        "a node that was silent is not tried while another one only refuses connections",
+        "client/endpoints",
+        "        if not self._failures:\n",
+        "        urls = tuple(url for url in urls if not self._failures.get(url)) or urls\n        if not self._failures:\n",
+    ),
+    bug(
+        "C20d",
+        "after a timeout, the next attempt takes another idle connection",
+        "client/caller",
+        "        if is_sent or error.has_timed_out:\n",
+        "        if False:\n",
+        "        self._driver.close_idle_connections()\n        seconds =",
+        "        seconds =",
+    ),
+    bug(
+        "C20e",
+        "the timeouts of a call do not grow",
+        "client/caller",
+        "            self._timeouts_count += 1\n",
+        "",
+    ),
+    bug(
+        "C21",
+        "the mark of a finished job is tried once",
+        "client/once",
+        "                reason = str(error)\n",
+        "                raise\n",
+    ),
+    bug(
+        "C22",
+        "the refusal of a retry is taken for the outcome of the first attempt",
+        "client/outcomes",
+        "    if response.status < 300:\n",
+        "    if response.status < 500:\n",
+    ),
+)

@@ -1,0 +1,55 @@
+"""A sample of the worlds with real clients, and their command. `python -m hraft.simulation --clients --seeds 200` runs more."""
+
+import os
+import subprocess
+import sys
+from dataclasses import replace
+from io import StringIO
+
+import pytest
+
+from hraft.simulation.__main__ import EXIT_USAGE, main
+from hraft.simulation.clients.plan import FAULT_KINDS, JOB_KINDS, PROGRAMS_COUNT, Fault, Job, Plan, draw_plan
+from hraft.simulation.clients.run import run, shrink
+from hraft.simulation.result import WorldResult
+from hraft.simulation.shape import draw_shape
+
+
+@pytest.mark.scenario("C20", "C21", "C22")
+@pytest.mark.parametrize(("way", "first"), [("all", 0), ("balancer", 1)])
+def test_every_job_passes_its_checks_under_every_fault(way, first):
+    faults = tuple(Fault(8 + 4.5 * place, kind, 3, None, 0) for place, kind in enumerate(FAULT_KINDS[first::2]))
+    jobs = tuple(Job(place % PROGRAMS_COUNT, kind) for place, kind in enumerate(2 * JOB_KINDS))
+
+    result = run(Plan(first, 3, way, faults, jobs))
+
+    assert result.rule == "", f"{result.last_events}\n{result.detail}"
+    assert {f"the job {kind}" for kind in JOB_KINDS} <= set(result.marks)
+    assert {f"the fault {fault.kind}" for fault in faults} <= set(result.marks)
+
+
+def test_a_seed_has_the_same_events_in_a_process_with_other_string_hashes():
+    command = [sys.executable, "-m", "hraft.simulation", "--clients", "--seed", "3"]
+
+    other = subprocess.run(command, env={**os.environ, "PYTHONHASHSEED": "random"}, capture_output=True, text=True, check=True)
+
+    assert f"trace {run(draw_plan(3)).trace_hash}" in other.stdout
+
+
+def test_shrinking_keeps_the_rule_that_was_broken():
+    plan = draw_plan(0)
+    fault, job = plan.faults[1], plan.jobs[0]
+
+    def fails_with_both(smaller):
+        rule = "the first rule" if fault in smaller.faults and job in smaller.jobs else "another rule"
+        return WorldResult(smaller, draw_shape(0), rule)
+
+    smallest = shrink(fails_with_both(plan), fails_with_both)
+
+    assert smallest.selection == replace(plan, faults=(fault,), jobs=(job,))
+    assert smallest.selection.command() == "python -m hraft.simulation --clients --seed 0 --shrink"
+
+
+@pytest.mark.parametrize("option", [("--nodes", "3"), ("--faults", "crash"), ("--seconds", "5")])
+def test_options_of_the_other_worlds_are_refused(option):
+    assert main(["--clients", "--seed", "0", *option], StringIO()) == EXIT_USAGE
