@@ -49,7 +49,7 @@ async def lock(program: Program, random: Random, name: str = "lock", limit: int 
             program.world.marks["a semaphore had all its holders"] += 1 < limit <= len(program.world.history.queue(_queue(name)))
             for _ in range(random.randint(1, 4)):
                 with program.write() as write:
-                    write.holds = _is_holder(program, _queue(name), fence, limit)
+                    write.holds = _is_holder(program, _queue(name), fence, limit, began_at_seconds)
                     await wanted.put(GUARDED + name.encode(), str(write.number))
                 await asyncio.sleep(random.uniform(0, 6))
 
@@ -63,8 +63,15 @@ def _queue(name: str) -> bytes:
     return f"{name}/lock-".encode()
 
 
-def _is_holder(program: Program, queue: bytes, fence: Fence, limit: int) -> Callable[[], bool]:
-    return lambda: fence.revision in [record.create_revision for record in program.world.history.queue(queue)[:limit]]
+def _is_holder(program: Program, queue: bytes, fence: Fence, limit: int, began_at_seconds: float) -> Callable[[], bool]:
+    history = program.world.history
+
+    def is_holder() -> bool:
+        # An older backup brings back holders that have left. Then this one is behind them, and its key is all that it needs.
+        places_count = limit if began_at_seconds > history.undone_at_seconds else None
+        return fence.revision in [record.create_revision for record in history.queue(queue)[:places_count]]
+
+    return is_holder
 
 
 async def elect(program: Program, random: Random) -> None:
@@ -77,7 +84,7 @@ async def elect(program: Program, random: Random) -> None:
             await election.proclaim(f"{program.name} is ready")
             await asyncio.sleep(random.uniform(0, 6))
             with program.write() as write:
-                write.holds = _is_holder(program, CANDIDATES, fence, 1)
+                write.holds = _is_holder(program, CANDIDATES, fence, 1, began_at_seconds)
                 await election.txn([Put(GUARDED + b"election", str(write.number))])
     finally:
         await election.resign()
