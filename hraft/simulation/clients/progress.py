@@ -81,7 +81,7 @@ class Progress:
     def call_ended(self, call: Call) -> None:
         """A call has ended in any way."""
         world = self._world
-        if not world.active.has("overload") or len(world.serving()) < len(world.nodes):
+        if not world.active.has("overload") or len(world.serving()) < len(world.up()):
             return
         seconds = world.clock.now - call.began_at_seconds
         if self._calm.seconds_since(call.began_at_seconds, self._calm.or_overloaded) >= seconds:
