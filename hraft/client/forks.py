@@ -18,7 +18,7 @@ from time import monotonic, sleep
 
 #: How long a fork waits for a look-up or a handshake. One that takes longer waits for the network, and holds no lock.
 NETWORK_SECONDS = 1.0
-#: How long it waits for other work, which may include code of the program.
+#: How long it waits for other work, which may include code of the program, and for all work together.
 _WORK_SECONDS = 10.0
 _LOOK_SECONDS = 0.001
 #: For the log, and what it imports when it first formats a traceback.
@@ -42,11 +42,10 @@ def prepare_for_threads() -> None:
 def delaying_forks(longest_seconds: float = _WORK_SECONDS) -> Iterator[None]:
     """Let a fork in another thread wait for the end of the block, but not longer than this after its beginning."""
     piece, thread = object(), threading.get_ident()
-    may_wait = thread not in _forking_threads and not is_delaying_forks()
     try:
         # Each side announces itself before it looks for the other one, so at least one of them notices.
         _work[piece] = thread, monotonic() + longest_seconds
-        while may_wait and _forking_threads:
+        while _forking_threads and thread not in _forking_threads:
             _work.pop(piece, None)
             sleep(_LOOK_SECONDS)
             _work[piece] = thread, monotonic() + longest_seconds
@@ -55,16 +54,14 @@ def delaying_forks(longest_seconds: float = _WORK_SECONDS) -> Iterator[None]:
         _work.pop(piece, None)
 
 
-def is_delaying_forks() -> bool:
-    """Return whether this thread is within `delaying_forks`."""
-    return any(thread == threading.get_ident() for thread, _ in _work.copy().values())
-
-
 def _before_fork() -> None:
-    own = threading.get_ident()
+    """Wait for a moment without work. Until then new work may begin, because the awaited work may depend on it."""
+    own, deadline = threading.get_ident(), monotonic() + _WORK_SECONDS
     _forking_threads.add(own)
-    while any(thread != own and monotonic() < until for thread, until in _work.copy().values()):
+    while any(thread != own and monotonic() < min(until, deadline) for thread, until in _work.copy().values()):
+        _forking_threads.discard(own)
         sleep(_LOOK_SECONDS)
+        _forking_threads.add(own)
 
 
 def _after_fork_in_parent() -> None:

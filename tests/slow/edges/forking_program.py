@@ -18,7 +18,8 @@ may_import = False
 
 
 def note(what):
-    if threading.current_thread().name.startswith("hraft") and not forks.is_delaying_forks():
+    awaited = [thread for thread, _ in forks._work.copy().values()]
+    if threading.current_thread().name.startswith("hraft") and threading.get_ident() not in awaited:
         found.add(f"{what} does not delay a fork")
 
 

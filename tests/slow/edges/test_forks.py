@@ -38,7 +38,7 @@ def test_each_worker_of_a_preloaded_server_has_the_settings(cluster, model, has_
 
 
 PRELUDE = """
-import os, signal, threading
+import os, signal, threading, time
 from hraft.client import blocking_client, forks
 from hraft.client.blocking_driver import BlockingDriver
 from hraft.client.tls import TlsFiles
@@ -57,18 +57,24 @@ def start(function):
 steps, entered, forking = [], threading.Event(), threading.Event()
 """
 PROGRAMS = {
-    "a fork waits for work that logs": """
+    "a fork waits for work that logs and needs another thread": """
+def look_up():
+    with forks.delaying_forks():
+        steps.append("looked up")
+
 async def work():
     with forks.delaying_forks(3600):
         entered.set()
-        while not forks._forking_threads:
-            pass
-        with forks.delaying_forks():
-            __import__("logging").getLogger("new")  # The hook of logging takes the lock of this.
+        forking.wait()
+        __import__("logging").getLogger("new")  # The hook of logging takes the lock of this.
+        other = threading.Thread(target=look_up)
+        other.start()
+        other.join()
         steps.append("done")
 
 start(work)
 entered.wait()
+forks.sleep = lambda seconds: (forking.set(), time.sleep(seconds))
 signal.alarm(20)
 in_child(lambda: steps.index("done"))
 """,
