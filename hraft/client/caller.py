@@ -254,7 +254,9 @@ class _Call:
                         await self._read_members(response)
                     is_in_doubt = self._has_unknown_outcome and not is_result_of_all_attempts(request, response)
                     return replace(response, had_unknown_outcome=True) if is_in_doubt else response
-                self._attempt_failed(way.url, verdict)
+                # A node that redirects on request has not failed, even if the redirect leads nowhere: it can still forward.
+                has_redirected = way.may_redirect and response is not None and response.status in (307, 421)
+                self._attempt_failed(way.url, verdict, has_redirected)
             await self._pause()
             ways = Round(caller.endpoints, request.is_write)
 
@@ -390,11 +392,11 @@ class _Call:
 
     # --- between attempts ------------------------------------------------------------------------
 
-    def _attempt_failed(self, url: str, verdict: Verdict) -> None:
+    def _attempt_failed(self, url: str, verdict: Verdict, has_redirected: bool) -> None:
         """Report the failure. Raises OutcomeUnknown for a write that must not be sent again."""
         caller = self._caller
         caller.last_error = self._last_error
-        if verdict is not Verdict.REDIRECT:
+        if verdict is not Verdict.REDIRECT and not has_redirected:
             caller.log_failure(url, self._last_error)
             caller.check_members(url)
         refused_until = self._started_at + CLIENT_REFUSED_SECONDS

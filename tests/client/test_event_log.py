@@ -5,8 +5,11 @@ from __future__ import annotations
 import subprocess
 import sys
 
+from twisted.internet.defer import succeed
+
 from hraft.kv.commands import RevokeLease
-from tests.client.client_cases import ClientTestCase
+from tests.client.client_cases import ClientTestCase, client_on
+from tests.support.fake_cluster import Response
 
 
 class EventLogTests(ClientTestCase):
@@ -38,6 +41,15 @@ class EventLogTests(ClientTestCase):
             for number in range(3):
                 self.done(self.client.put("a", str(number)))
         self.assertEqual(["INFO:hraft:the leader has changed from http://node0:11000 to http://node2:11000"], caught.output)
+
+    def test_a_redirect_to_the_same_address_is_no_outage(self) -> None:
+        """Behind a balancer, most new clients get one."""
+        [balancer, *_] = self.cluster.nodes
+        client = client_on(self.cluster, [balancer])
+        self.done(client.put("a", "0"))
+        self.cluster.faults.append(lambda received: succeed(Response(307, {}, {"Location": f"{balancer}{received.path}"})))
+        with self.assertNoLogs("hraft"):
+            self.done(client.put("a", "1"), 1)
 
     def test_a_resumed_watch(self) -> None:
         """Of many watches that continue at another node, one is logged."""
