@@ -137,6 +137,29 @@ def test_only_a_client_of_the_cluster_can_be_disconnected(simulated):
             simulated.disconnect(wrong)
 
 
+@pytest.mark.parametrize(
+    "fault",
+    [
+        lambda cluster, client: cluster.partition([client]),
+        lambda cluster, client: cluster.partition(client),
+        lambda cluster, client: cluster.cut(client, "node0"),
+        lambda cluster, client: cluster.cut("node0", client),
+        lambda cluster, client: cluster.crash(client),
+        lambda cluster, client: cluster.pause(client),
+    ],
+)
+def test_a_fault_of_nodes_refuses_a_client(simulated, fault):
+    with pytest.raises(ValueError, match=r"use disconnect\(\)"):
+        fault(simulated, simulated.client())
+
+
+def test_a_single_node_is_a_group_of_a_partition(simulated):
+    old = simulated.leader()
+    simulated.partition(old)
+    simulated.advance(5)
+    assert old != simulated.leader()
+
+
 def test_a_client_outside_of_run_says_where_it_works(simulated):
     with pytest.raises(RuntimeError, match=r"cluster\.run"):
         simulated.client().get("colour").send(None)
