@@ -17,6 +17,8 @@ if TYPE_CHECKING:
     from typing_extensions import Self
 
 T = TypeVar("T")
+#: The most warnings about ignored keys after one change.
+_WARNINGS_COUNT = 20
 
 
 class Mirror(Follower, Mapping[str, KeyValue]):
@@ -102,7 +104,8 @@ class TypedMirror(Follower, Generic[T]):
 
     def _show(self, pairs: Pairs, events: list[Event]) -> list[Event]:
         self._withheld = merged([*self._withheld, *events])
-        result = self._reader.read(pairs, [self._name(event.key) for event in self._withheld])
+        values = {name: pair.value for name, pair in pairs.items()}
+        result = self._reader.read(values, [self._name(event.key) for event in self._withheld])
         if isinstance(result, InvalidSettings):
             self._error = result
             return []
@@ -115,7 +118,10 @@ class TypedMirror(Follower, Generic[T]):
         with self._guard:
             logged, reason = self._logged_reason, str(self._error or "")
             self._logged_reason = reason
+            warnings, self._reader.warnings = self._reader.warnings, []
         try:
+            for warning in warnings[:_WARNINGS_COUNT]:
+                self._caller.log.write("warning", "the mirror of %r %s", self._display_prefix, warning)
             if reason and reason != logged:
                 kept = "has no value" if self._value is None else "keeps its last good value"
                 self._caller.log.write("warning", "the mirror of %r %s: %s", self._display_prefix, kept, reason)

@@ -246,3 +246,15 @@ def test_what_is_exported_can_be_imported(pairs: dict[str, bytes]) -> None:
             assert kind != "json" and "use --format json" in str(error)
         else:
             assert pairs == read(data, "x", kind), data
+
+
+def test_names_that_do_not_fit_into_a_key_are_in_the_json_of_their_table():
+    text = b'[pages]\n"/shop/" = "shop"\n"/about" = "about"\n[limits."/login"]\nminute = 5\n[limits.all]\nminute = 9\n'
+    expected = {"pages//about": b"about", "pages": b'{"/shop/":"shop"}', "limits/all/minute": b"9"}
+    assert {**expected, "limits": b'{"/login":{"minute":5}}'} == read(text, "a.toml")
+
+
+def test_a_list_with_inf_is_json():
+    warnings = []
+    assert {"buckets": b'[0.1,"inf","-inf"]'} == read(b"buckets = [0.1, +inf, -inf]", "a.toml", warnings=warnings)
+    assert ["JSON has no inf and nan, so 'buckets' has them as strings"] == warnings

@@ -2,7 +2,9 @@
 
 import dataclasses
 import enum
-from datetime import timedelta
+import re
+from datetime import datetime, time, timedelta
+from decimal import Decimal
 from pathlib import Path
 from typing import Annotated, Final, Literal, TypedDict
 
@@ -11,7 +13,7 @@ import pydantic
 import pytest
 from pydantic.alias_generators import to_camel
 
-from hraft import InvalidSettings, KeyValue
+from hraft import InvalidSettings
 from hraft.client.settings import SettingsReader
 
 
@@ -42,8 +44,7 @@ def define(request):
 
 def read(model, values, changed=None):
     encoded = {name: value.encode() if isinstance(value, str) else value for name, value in values.items()}
-    pairs = {name: KeyValue(name.encode(), value, 1, 1, 1) for name, value in encoded.items()}
-    return SettingsReader(model, "web/").read(pairs, list(values) if changed is None else changed)
+    return SettingsReader(model, "web/").read(encoded, list(values) if changed is None else changed)
 
 
 class Level(enum.Enum):
@@ -241,3 +242,141 @@ def test_a_secret_in_a_list():
             raise ValueError(f"token {self.tokens[0]} is too short")
 
     assert "token ... is too short" == read(Data, {"tokens": '["hunter2"]'}).reason
+
+
+@dataclasses.dataclass
+class Db:
+    host: str = "localhost"
+    port: int = 5432
+    url: str = ""
+
+    def __post_init__(self):
+        self.url = self.url or f"postgres://{self.host}:{self.port}"
+
+
+@pytest.mark.parametrize(("factory", "port"), [(Db, 5432), (lambda: Db(port=6432), 6432)])
+def test_a_default_keeps_only_its_arguments(factory, port):
+    for model in (
+        a_dataclass(db=(Db, dataclasses.field(default_factory=factory))),
+        a_pydantic_model(db=(Db, pydantic.Field(default_factory=factory))),
+    ):
+        assert Db("prod", port, f"postgres://prod:{port}") == read(model, {"db/host": "prod"}).db
+
+
+def test_no_output_of_a_validator_is_validated_again():
+    class Tax(pydantic.BaseModel):
+        name: str = ""
+        rate: Annotated[float, pydantic.AfterValidator(lambda percent: percent / 100)] = 0.19
+
+    assert 0.19 == read(a_pydantic_model(tax=(Tax, Tax())), {"tax/name": "a"}).tax.rate
+    model = a_pydantic_model(tax=(Tax, Tax(rate=7)))
+    assert ("web/tax/rate",) == read(model, {"tax/name": "a"}).keys
+    assert 0.05 == read(model, {"tax/name": "a", "tax/rate": "5"}).tax.rate
+
+
+def test_a_computed_field_is_left_to_the_dataclass():
+    @dataclasses.dataclass
+    class Computed:
+        port: int = 1
+        url: str = dataclasses.field(init=False)
+
+        def __post_init__(self):
+            self.url = f":{self.port}"
+
+    assert ":1" == read(Computed, {}).url
+    value = read(a_struct(one=Computed, many=list[Computed]), {"one/port": "2", "many": '[{"port": 3}]'})
+    assert [":2", ":3"] == [value.one.url, value.many[0].url]
+    assert ("web/one/port",) == read(a_struct(one=Computed), {"one/port": "x"}).keys
+
+
+SPELLED = [
+    *((timedelta, text, timedelta(minutes=90)) for text in ("5400", "5400s", "90m", "1h30m", "1.5h", "PT1H30M", "01:30:00")),
+    (list[timedelta], '["5m", 30]', [timedelta(minutes=5), timedelta(seconds=30)]),
+    (time, "03:00", time(3)),
+    (datetime, "2027-03-01 03:00", datetime(2027, 3, 1, 3)),
+    (list[bool], '["on", "No"]', [True, False]),
+    (list[float], '[0.1, "inf"]', [0.1, float("inf")]),
+    (list[Decimal], "[1234567890.123456789012]", [Decimal("1234567890.123456789012")]),
+    (list[str] | str, '["a", "b"]', ["a", "b"]),
+    (list[str] | str, "[::1]", "[::1]"),
+    (bool | str, "false", "false"),
+    (re.Pattern, "a+", re.compile("a+")),
+]
+
+
+@pytest.mark.parametrize(("annotation", "text", "expected"), SPELLED)
+def test_all_kinds_of_model_read_the_same_spellings(define, annotation, text, expected):
+    assert expected == read(define(field=annotation), {"field": text}).field
+
+
+def test_a_validator_that_reads_durations_itself_gets_the_text():
+    minutes = Annotated[timedelta, pydantic.BeforeValidator(lambda text: timedelta(minutes=int(text.strip())))]
+    value = read(a_pydantic_model(own=minutes, other=timedelta), {"own": "5", "other": "5"})
+    assert (timedelta(minutes=5), timedelta(seconds=5)) == (value.own, value.other)
+
+
+def test_any_text_is_a_secret():
+    value = read(a_pydantic_model(key=pydantic.Secret[str], pin=pydantic.Secret[int]), {"key": '{"type": "x"}', "pin": "1"})
+    assert ('{"type": "x"}', 1) == (value.key.get_secret_value(), value.pin.get_secret_value())
+
+
+def test_a_constraint_of_pydantic_holds_in_a_dataclass():
+    model = a_dataclass(x=pydantic.PositiveInt)
+    assert 1 == read(model, {"x": "1"}).x
+    assert "'web/x': Input should be greater than 0" == str(read(model, {"x": "-1"}))
+
+
+def test_a_model_of_pydantic_1_is_named():
+    with pytest.raises(TypeError, match="pydantic 1"):
+        SettingsReader(type("Old", (type("BaseModel", (), {"__module__": "pydantic.v1.main"}),), {}), "")
+
+
+def test_a_reason_loses_only_the_value():
+    def check(rate):
+        raise ValueError(f"write a 'share' such as 0.19, and not {rate:g}")
+
+    model = a_pydantic_model(url=pydantic.PostgresDsn, rate=Annotated[float, pydantic.AfterValidator(check)])
+    url, rate = SettingsReader(model, "web/").check({"url": b"mysql://ann:hunter2@db/", "rate": b"19"}).errors
+    assert "'postgres'" in url.reason
+    assert "hunter2" not in url.reason
+    assert rate.reason.endswith("write a 'share' such as 0.19, and not ...")
+
+
+def test_the_tag_of_a_union_is_no_folder():
+    disk, memory = a_pydantic_model(kind=Literal["disk"], size=int), a_pydantic_model(kind=Literal["memory"])
+    model = a_pydantic_model(store=(disk | memory, pydantic.Field(discriminator="kind")))
+    assert ("web/store/size",) == read(model, {"store/kind": "disk", "store/size": "x"}).keys
+
+
+def test_a_check_names_every_wrong_and_every_unknown_key(define):
+    db = define(host=str, port=(int, 1))
+    model = define(db=db, page_size=int, limits=dict[str, int], verify=bool | str, name=str | None)
+    values = {"db/port": "x", "db/hots": "a", "page_size": "y", "limits/a": "z", "limits/b": "1", "colour": "red"}
+    values |= {"verify": "false", "name": "null"}
+    findings = SettingsReader(model, "web/").check({name: text.encode() for name, text in values.items()}, ["name"])
+    assert [("web/db/host",), ("web/db/port",), ("web/page_size",), ("web/limits/a",)] == [each.keys for each in findings.errors]
+    assert {"web/colour": None, "web/db/hots": "web/db/host"} == findings.unknown
+    assert ["web/name", "web/verify"] == list(findings.doubts)
+
+
+def test_a_key_that_resembles_a_field_gets_one_warning():
+    reader = SettingsReader(a_dataclass(db=Db, page_size=(int, 1)), "web/")
+    for _ in range(2):
+        reader.read(dict.fromkeys(["PAGE_SIZE", "DB__HOST", "db/prot", "colour", "db/timeout"], b"1"), [])
+    assert [
+        "ignores 'web/DB__HOST'; did you mean 'web/db/host'?",
+        "ignores 'web/PAGE_SIZE'; did you mean 'web/page_size'?",
+        "ignores 'web/db/prot'; did you mean 'web/db/port'?",
+    ] == reader.warnings
+
+
+def test_a_prefix_without_its_slash_gets_one_warning():
+    reader = SettingsReader(Db, "web")
+    reader.read({"/host": b"a", "/port": b"1"}, [])
+    assert ["ignores 'web/host'; did you mean the prefix 'web/'?"] == reader.warnings
+
+
+def test_variables_become_the_keys_of_fields():
+    reader = SettingsReader(a_pydantic_model(db=Db, page_size=(int, pydantic.Field(alias="pageSize")), flags=dict[str, bool]), "")
+    variables = ["PAGE_SIZE", "DB__HOST", "FLAGS__DARK", "OTHER"]
+    assert ["pageSize", "db/host", "flags/dark", "other"] == list(map(reader.key_for_variable, variables))

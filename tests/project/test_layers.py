@@ -9,7 +9,7 @@ from pathlib import Path
 from tests.support.paths import ROOT
 
 #: What every package may import.
-BASE = ("old_names", "errors", "limits", "feature_level", "member_names", "lock_keys", "operating_system")
+BASE = ("old_names", "errors", "limits", "feature_level", "durations", "member_names", "lock_keys", "operating_system")
 #: The layers of docs/architecture.md from the bottom up: a package or module, and the packages and modules that it may import.
 MAY_IMPORT: dict[str, tuple[str, ...]] = {
     "__init__": (),
@@ -17,6 +17,7 @@ MAY_IMPORT: dict[str, tuple[str, ...]] = {
     "errors": (),
     "limits": (),
     "feature_level": (),
+    "durations": (),
     "member_names": (),
     "lock_keys": (),
     "operating_system": ("errors",),

@@ -1,4 +1,7 @@
-"""JSON and TOML. Nesting becomes keys like `a/b/c`, and values that are not strings become JSON text."""
+"""JSON and TOML. Nesting becomes keys like `a/b/c`, and values that are not strings become JSON text.
+
+Some names cannot be a part of a key, such as "/shop/". The key of their table has those entries as a JSON object.
+"""
 
 from __future__ import annotations
 
@@ -6,8 +9,9 @@ import json
 import re
 import sys
 from base64 import b64decode, b64encode
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import date, time
+from functools import cache
 from typing import Any
 
 import msgspec
@@ -15,6 +19,10 @@ import msgspec
 from hraft.cli.key_files.entries import Entry, Warn, quoted
 from hraft.cli.key_files.other_stores import is_of_etcd, read_consul, read_etcd
 from hraft.kv.json_input import object_of
+
+
+class String(bytes):
+    """A value that is a string in its file, and not the text of a number, a list or null."""
 
 
 def read_json(text: str, warn: Warn) -> Iterator[Entry]:
@@ -32,7 +40,8 @@ def read_json(text: str, warn: Warn) -> Iterator[Entry]:
         yield from read_etcd(text, warn)
     else:
         for key, value in found.items():
-            yield from _flattened(key, _binary(key, value) if isinstance(value, dict) and value.keys() == {"base64"} else value)
+            is_binary = isinstance(value, dict) and value.keys() == {"base64"}
+            yield from _flattened(key, _binary(key, value) if is_binary else value, warn)
 
 
 def _binary(key: str, value: dict[str, Any]) -> bytes | dict[str, Any]:
@@ -57,21 +66,44 @@ def read_toml(text: str, warn: Warn) -> Iterator[Entry]:
         line = "" if near is None else ": " + quoted(text.split("\n")[int(near[1]) - 1])
         raise ValueError(f"it is not TOML: {error}{line}") from error
     for key, value in found.items():
-        yield from _flattened(key, value)
+        yield from _flattened(key, value, warn)
 
 
-def _flattened(key: str, value: Any) -> Iterator[Entry]:
+def _flattened(key: str, value: Any, warn: Warn) -> Iterator[Entry]:
     if isinstance(value, dict) and value:
+        odd = {name: inner for name, inner in value.items() if not _fits_into_key(name, inner)}
         for name, inner in value.items():
-            yield from _flattened(f"{key}/{name}", inner)
-        return
+            if name not in odd:
+                yield from _flattened(f"{key}/{name}", inner, warn)
+        if not odd:
+            return
+        value = odd
     if isinstance(value, date | time):
         value = value.isoformat()
     try:
-        data = value if isinstance(value, bytes) else value.encode() if isinstance(value, str) else msgspec.json.encode(value)
-        yield key.encode(), data, ""
+        if isinstance(value, dict | list):
+            value = _finite(value, cache(lambda: warn(f"JSON has no inf and nan, so {quoted(key)} has them as strings")))
+        value = String(value.encode()) if isinstance(value, str) else value
+        yield key.encode(), value if isinstance(value, bytes) else msgspec.json.encode(value), ""
     except UnicodeEncodeError as error:
         raise ValueError(f"the key {quoted(key)} or its value has half of a surrogate pair, which is not text") from error
+
+
+def _fits_into_key(name: str, value: Any) -> bool:
+    """Return whether a reader of the keys can tell where the name of an entry ends."""
+    return bool(name) and not name.endswith("/") and not ("/" in name and isinstance(value, dict))
+
+
+def _finite(value: Any, warn: Callable[[], None]) -> Any:
+    """Return a list or an object with strings in place of the numbers that JSON does not have."""
+    if isinstance(value, dict):
+        return {name: _finite(inner, warn) for name, inner in value.items()}
+    if isinstance(value, list):
+        return [_finite(inner, warn) for inner in value]
+    if isinstance(value, msgspec.Raw) and bytes(value).lstrip(b"-").isalpha():
+        warn()
+        return str(float(bytes(value)))
+    return value
 
 
 def write_json(pairs: dict[str, bytes]) -> str:

@@ -1,0 +1,247 @@
+"""The fields of dataclasses, Structs and pydantic models, and the calls of their libraries. pydantic is never imported here."""
+
+from __future__ import annotations
+
+import dataclasses
+import re
+import sys
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from functools import lru_cache
+from types import UnionType
+from typing import Annotated, Any, Final, NamedTuple, Union, get_args, get_origin, get_type_hints
+
+import msgspec
+
+#: A field without a value, or without a default.
+MISSING: Any = object()
+_MODELS_COUNT = 1024
+
+
+class Field(NamedTuple):
+    """A field that documents can fill."""
+
+    #: What it may be called in documents. The first name is the usual one.
+    names: tuple[str, ...]
+    annotation: Any
+    is_required: bool
+    attribute: str
+    default: object = MISSING
+    default_factory: Callable[..., object] | None = None
+
+
+def is_class(kind: Any, base: Any) -> bool:
+    return isinstance(kind, type) and get_origin(kind) is None and issubclass(kind, base)
+
+
+def is_pydantic(kind: Any) -> bool:
+    return hasattr(kind, "__pydantic_validator__")
+
+
+def is_model(kind: Any) -> bool:
+    return is_class(kind, object) and (is_pydantic(kind) or dataclasses.is_dataclass(kind) or issubclass(kind, msgspec.Struct))
+
+
+def has_fields(kind: Any) -> bool:
+    """Return whether this is a model or a TypedDict."""
+    return is_model(kind) or (is_class(kind, dict) and hasattr(kind, "__total__"))
+
+
+def is_container(kind: Any) -> bool:
+    """Return whether this is a model or a mapping, which can have keys below its own."""
+    return is_model(kind) or is_class(get_origin(kind) or kind, Mapping)
+
+
+def item_annotation(mapping: Any) -> Any:
+    """Return the annotation of the values of a mapping."""
+    arguments = get_args(mapping)
+    return arguments[1] if len(arguments) == 2 else int if arguments else Any  # A Counter has one.
+
+
+def pydantic_config(model: Any) -> Mapping[str, Any]:
+    return getattr(model, "model_config", None) or getattr(model, "__pydantic_config__", None) or {}
+
+
+def alternatives(annotation: Any) -> list[Any]:
+    """Return the types that an annotation allows, without constraints, aliases and wrappers."""
+    origin = get_origin(annotation)
+    if origin in (Annotated, Final) or getattr(origin, "_name", None) in ("Required", "NotRequired", "ReadOnly"):
+        return alternatives(get_args(annotation)[0])
+    if origin in (Union, UnionType):
+        return [kind for each in get_args(annotation) for kind in alternatives(each)]
+    if getattr(annotation, "__pydantic_root_model__", False):
+        return alternatives(annotation.model_fields["root"].annotation)
+    for each in (annotation, *getattr(annotation, "__orig_bases__", ())):
+        if (wrapper := get_origin(each)) is not None and wrapper is getattr(sys.modules.get("pydantic.types"), "Secret", None):
+            return alternatives(get_args(each)[0])
+    if is_class(annotation, object) and annotation.__name__ == "SecretStr":
+        return [str]
+    named = getattr(annotation, "__supertype__", None) or getattr(annotation, "__value__", None)  # NewType, `type X = ...`
+    return [annotation] if named is None else alternatives(named)
+
+
+@lru_cache(_MODELS_COUNT)
+def fields_of(model: Any) -> tuple[Field, ...]:
+    """Return the fields of a model or a TypedDict. Raises TypeError for one that no key can fill."""
+    if is_pydantic(model):
+        if not getattr(model, "__pydantic_complete__", True) and hasattr(model, "model_rebuild"):
+            model.model_rebuild()  # It names a class that is defined after it.
+        infos = getattr(model, "model_fields", None) or getattr(model, "__pydantic_fields__", {})
+        return tuple(_pydantic_field(model, name, info) for name, info in infos.items() if info.init is not False)
+    if issubclass(model, msgspec.Struct):
+        return tuple(
+            _field(each, each.encode_name, each.type, each.required, msgspec.NODEFAULT) for each in msgspec.structs.fields(model)
+        )
+    annotations = get_type_hints(model, include_extras=True)
+    if not dataclasses.is_dataclass(model):
+        return tuple(Field((name,), annotation, False, name) for name, annotation in annotations.items())
+    none = dataclasses.MISSING
+    return tuple(
+        _field(each, each.name, annotations[each.name], each.default is each.default_factory is none, none)
+        for each in dataclasses.fields(model)
+        if each.init
+    )
+
+
+def _field(info: Any, name: str, annotation: Any, is_required: bool, none: object) -> Field:
+    default, factory = info.default, info.default_factory
+    return Field(
+        (name,), annotation, is_required, info.name, MISSING if default is none else default, None if factory is none else factory
+    )
+
+
+def _pydantic_field(model: Any, name: str, info: Any) -> Field:
+    aliases = getattr(info.validation_alias, "choices", [info.validation_alias or info.alias or name])
+    if not all(isinstance(alias, str) for alias in aliases):
+        raise TypeError(f"the field {name} has an AliasPath, which a mirror cannot fill; use a nested model")
+    config = pydantic_config(model)
+    by_name = [name] if config.get("populate_by_name") or config.get("validate_by_name") else []
+    names = tuple(dict.fromkeys((*(aliases if config.get("validate_by_alias", True) else ()), *by_name))) or (name,)
+    is_text = any(type(each).__name__ == "Json" for each in info.metadata)  # pydantic wants to parse it.
+    default = MISSING if info.is_required() or info.default_factory else info.default
+    return Field(names, str if is_text else info.annotation, info.is_required(), name, default, info.default_factory)
+
+
+def tag_of(model: Any) -> tuple[str, object] | None:
+    """Return the name and the value of the tag of a Struct."""
+    config = getattr(model, "__struct_config__", None)
+    return None if config is None or config.tag is None else (config.tag_field, config.tag)
+
+
+# --- converting -------------------------------------------------------------------------------------
+
+
+class OwnDocument(dict[str, object]):
+    """The document of a model that msgspec cannot create rightly. `convert` converts its fields, and calls its class."""
+
+    def __init__(self, model: Any, document: Mapping[str, object]) -> None:
+        super().__init__(document)
+        self.model = model
+
+
+@lru_cache(_MODELS_COUNT)
+def needs_own_document(model: Any) -> bool:
+    """Return whether a dataclass or Struct has computed fields, which msgspec demands, or constraints that it ignores."""
+    if is_pydantic(model) or not is_model(model):
+        return False
+    is_computed = dataclasses.is_dataclass(model) and not all(each.init for each in dataclasses.fields(model))
+    return is_computed or any(_has_foreign_constraint(field.annotation) for field in fields_of(model))
+
+
+def _has_foreign_constraint(annotation: Any) -> bool:
+    packages = {type(each).__module__.partition(".")[0] for each in getattr(annotation, "__metadata__", ())}
+    if packages & {"annotated_types", "pydantic"}:
+        return "pydantic" in sys.modules
+    return any(map(_has_foreign_constraint, get_args(annotation)[: 1 if packages else None]))
+
+
+def convert(annotation: Any, document: object) -> Any:
+    """Return a document as a value of this type. Raises the errors of the libraries, and those of the program's checks."""
+    if is_pydantic(annotation):
+        return _validated(annotation, document)
+    value = msgspec.convert(_with_instances(document), annotation, strict=False, str_keys=True, dec_hook=_construct)
+    if _has_foreign_constraint(annotation):
+        with suppress(sys.modules["pydantic"].PydanticUserError):  # The field also has a type that only msgspec knows.
+            sys.modules["pydantic"].TypeAdapter(annotation).validate_python(value, strict=False)
+    return value
+
+
+def _with_instances(document: object) -> object:
+    if isinstance(document, OwnDocument):
+        given = (field for field in fields_of(document.model) if field.names[0] in document)
+        return document.model(**{field.attribute: convert(field.annotation, document[field.names[0]]) for field in given})
+    if type(document) is dict:
+        return {name: _with_instances(item) if isinstance(item, dict | list) else item for name, item in document.items()}
+    return [_with_instances(item) for item in document] if type(document) is list else document
+
+
+def check_supported(model: Any) -> None:
+    """Raise TypeError unless this is a model that keys can fill."""
+    if any(base.__module__.startswith("pydantic.v1") for base in getattr(model, "__mro__", ())):
+        raise TypeError(f"{model.__name__} is a model of pydantic 1, which is not supported; derive it from pydantic.BaseModel")
+    if not is_model(model):
+        raise TypeError(f"a model must be a dataclass, a msgspec.Struct or a pydantic model, and not {model!r:.80}")
+    fields_of(model)
+    if not is_pydantic(model):
+        msgspec.json.Decoder(model, dec_hook=_construct)  # Raises TypeError for annotations that it does not support.
+
+
+def _construct(kind: Any, given: Any) -> object:
+    """Create what msgspec does not know, such as a Path or an IPv4Address."""
+    if is_class(kind, object) and isinstance(given, kind):  # From a default.
+        return given
+    if (get_origin(kind) or kind) is re.Pattern:
+        try:
+            return re.compile(given)
+        except re.error as error:
+            raise ValueError("expected a regular expression") from error
+    return _validated(kind, given) if is_pydantic(kind) else kind(given)
+
+
+def _validated(model: Any, document: object) -> Any:
+    """Convert with pydantic. Values are text, so even a strict model has to convert them."""
+    return model.__pydantic_validator__.validate_python(document, strict=False)
+
+
+# --- defaults ---------------------------------------------------------------------------------------
+
+
+def arguments_of(instance: Any) -> dict[str, object]:
+    """Return the fields that were passed to create an instance, by their usual name: only `port` for `Db(port=6432)`.
+
+    The others come from defaults, validators or the environment, and may depend on the fields that keys replace. An instance
+    does not remember its arguments, so these are the fewest that give the same instance again. The value is MISSING for one that
+    was changed by a validator, and so cannot be passed again.
+    """
+    model: Any = type(instance)
+    passed = getattr(instance, "model_fields_set", None)
+    fields = [field for field in fields_of(model) if passed is None or field.attribute in passed]
+
+    def differing(given: list[Field]) -> list[Field]:
+        document = {field.names[0]: getattr(instance, field.attribute) for field in given}
+        try:
+            made = convert(model, document if is_pydantic(model) else OwnDocument(model, document))
+            return [field for field in fields if getattr(made, field.attribute) != getattr(instance, field.attribute)]
+        except Exception:
+            return fields
+
+    given: list[Field] = []
+    while (wrong := differing(given)) and (more := [field for field in wrong if field not in given]):
+        given.append(more[0])
+    for field in given.copy():
+        fewer = [other for other in given if other is not field]
+        if (
+            not field.is_required
+            and len(remaining := differing(fewer)) < len(fields)
+            and all(each in wrong for each in remaining)
+        ):
+            given, wrong = (fewer, remaining) if field not in remaining else (given, wrong)
+    return {field.names[0]: MISSING if field in wrong else getattr(instance, field.attribute) for field in given}
+
+
+def environment_of(model: Any) -> Iterator[Mapping[str, Any]]:
+    """Return the documents that a BaseSettings of pydantic reads from the environment and its .env file."""
+    library = sys.modules.get("pydantic_settings")
+    if library is not None and is_class(model, library.BaseSettings):
+        yield library.EnvSettingsSource(model)()
+        yield library.DotEnvSettingsSource(model)()

@@ -1,0 +1,24 @@
+"""Many more of the examples in tests/slow/test_settings_files.py."""
+
+from importlib.util import find_spec
+
+import pytest
+from hypothesis import event, given, seed, settings
+
+from tests.support.requirements import require
+
+require("pydantic_settings", find_spec("pydantic_settings"), 'pip install -e ".[integration]"')
+
+from tests.support.drawn_settings import files, judge  # noqa: E402
+
+
+@pytest.mark.timeout(1500)
+@pytest.mark.parametrize("number", range(10))
+def test_a_file_gives_the_same_instance_or_a_message(number):
+    @seed(number)
+    @settings(max_examples=2000)
+    @given(files())
+    def check(file):
+        event(judge(*file))
+
+    check()
