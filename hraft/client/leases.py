@@ -193,9 +193,14 @@ class Lease:
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         await self.revoke()
 
+    @property
+    def _seconds_until_renewal(self) -> float:
+        """A renewal is due when two thirds of the time are left. After a slow grant or renewal, that is at once."""
+        return max(0.0, self.remaining_seconds - self.ttl_seconds * 2 / 3)
+
     async def _keep_alive(self) -> None:
         """Renew the lease until it ends. After an error, try again until the time to live is over."""
-        pause_seconds = self.ttl_seconds / 3
+        pause_seconds = self._seconds_until_renewal
         while True:
             await self._ended.wait(min(pause_seconds, max(0.0, self.remaining_seconds)))
             if self._ended.is_set():
@@ -207,7 +212,7 @@ class Lease:
                 await self.renew()
                 if self._key is not None and not await self._has_key(self._key):
                     self._release(is_lost=True)
-                pause_seconds = self.ttl_seconds / 3
+                pause_seconds = self._seconds_until_renewal
             except ClientError:
                 pause_seconds = self.ttl_seconds / 10
 

@@ -43,6 +43,15 @@ class LeaseTests(ClientTestCase):
         self.assertEqual(12, len(self.requests("POST", f"/v1/leases/{lease.id}/keepalive")))
         lease._release()
 
+    def test_a_lease_with_little_time_left_is_renewed_at_once(self) -> None:
+        """The time counts from the request, so a slow grant has used up most of it."""
+        lease = self.done(self.client.lease(9))
+        self.cluster.advance(7)
+        lease.start_keepalive()
+        self.cluster.advance(3)
+        self.assertTrue(lease.is_held)
+        lease._release()
+
     def test_all_leases(self) -> None:
         """The list of leases is read page by page."""
         leases = [self.done(self.client.lease(90)).id for _ in range(5)]
