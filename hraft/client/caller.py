@@ -42,8 +42,6 @@ CLIENT_REFUSED_SECONDS = 3.0
 CLIENT_CLUSTER_CHECK_SECONDS = 0.25
 #: Size of a response: a page of 4 MiB in which every byte is escaped, and some more.
 CLIENT_ANSWER_BYTES = 64 * 1024 * 1024
-#: While other nodes respond, a call waits longer for a silent one only after so many rounds. It may be the only one that works.
-_PATIENT_ROUNDS_COUNT = 3
 _HEADER = "X-Hraft-Cluster"
 _ANONYMOUS = {"User-Agent": "hraft-client"}
 
@@ -245,6 +243,7 @@ class _Call:
             await caller.check_clusters(self._deadline)
         ways = Round(caller.endpoints, request.is_write, request.is_redirected)
         while True:
+            is_only_busy = True
             while (way := ways.next()) is not None:
                 verdict, response = await self._attempt(ways, way)
                 if verdict is Verdict.FINAL and response is not None:
@@ -257,7 +256,8 @@ class _Call:
                 # A node that redirects on request has not failed, even if the redirect leads nowhere: it can still forward.
                 has_redirected = way.may_redirect and response is not None and response.status in (307, 421)
                 self._attempt_failed(way.url, verdict, has_redirected)
-            await self._pause()
+                is_only_busy = is_only_busy and response is not None and response.status == 429
+            await self._pause(is_only_busy)
             ways = Round(caller.endpoints, request.is_write)
 
     async def _read_members(self, response: Response) -> None:
@@ -358,16 +358,15 @@ class _Call:
             self._request = replace(request, cluster=response.cluster)
             return Verdict.RETRY
         verdict = classify(response.status, problem, request.is_write)
-        if response.status == 401 and self._caller.credentials is None and url in endpoints.members and url != endpoints.leader:
-            verdict = Verdict.RETRY  # The listed endpoint may be a proxy that adds the credentials.
+        needs_proxy = problem.get("code") == "host_not_allowed" or (response.status == 401 and self._caller.credentials is None)
+        if needs_proxy and url not in endpoints.urls:
+            verdict = Verdict.RETRY  # The listed endpoints may be proxies that add the credentials, or change the host.
         if verdict is Verdict.FINAL:
             ways.served()
             return verdict
         self._last_error = f"{url}: {response.status} {problem.get('detail', '')}".rstrip()
         if verdict is not Verdict.REDIRECT:
             ways.failed()
-            # The network is not slow. So a silent node should not hold up the next rounds, in which this one may serve.
-            self._timeouts_count = min(self._timeouts_count, self._rounds_count // _PATIENT_ROUNDS_COUNT)
             return verdict
         if ways.redirected(_origin(response.headers.get("location")) or response.headers.get("x-hraft-leader")):
             return verdict
@@ -406,10 +405,14 @@ class _Call:
             if not self._request.is_repeatable:
                 raise self._deadline_error()
 
-    async def _pause(self) -> None:
-        """Pause after a round. Raises Unavailable or OutcomeUnknown if the call should not go on."""
+    async def _pause(self, is_only_busy: bool) -> None:
+        """Pause after a round. Raises Unavailable or OutcomeUnknown if the call should not go on.
+
+        `is_only_busy` means that each node has reached a limit, to which new connections would add.
+        """
         # Behind a balancer or a stale name, a kept connection would lead to the same failing node in each round.
-        self._driver.close_idle_connections()
+        if not is_only_busy:
+            self._driver.close_idle_connections()
         seconds = self._caller.back_off(self._rounds_count)
         self._rounds_count += 1
         now = self._driver.seconds()

@@ -24,8 +24,8 @@ _LOOK_SECONDS = 0.001
 #: For the log, and what it imports when it first formats a traceback.
 _MODULES = ("logging", "ast", "tokenize", "unicodedata", *(("_suggestions",) if sys.version_info >= (3, 13) else ()))
 
-#: The thread of each piece of work, and until when a fork waits for it.
-_work: dict[object, tuple[int, float]] = {}
+#: The thread of each piece of work, when it began, and how long a fork waits for it.
+_work: dict[object, tuple[int, float, float]] = {}
 _forking_threads: set[int] = set()
 
 
@@ -40,15 +40,15 @@ def prepare_for_threads() -> None:
 
 @contextmanager
 def delaying_forks(longest_seconds: float = _WORK_SECONDS) -> Iterator[None]:
-    """Let a fork in another thread wait for the end of the block, but not longer than this after its beginning."""
+    """Let a fork in another thread wait for the end of the block, but not longer than this after the beginning of either."""
     piece, thread = object(), threading.get_ident()
     try:
         # Each side announces itself before it looks for the other one, so at least one of them notices.
-        _work[piece] = thread, monotonic() + longest_seconds
+        _work[piece] = thread, monotonic(), longest_seconds
         while _forking_threads and thread not in _forking_threads:
             _work.pop(piece, None)
             sleep(_LOOK_SECONDS)
-            _work[piece] = thread, monotonic() + longest_seconds
+            _work[piece] = thread, monotonic(), longest_seconds
         yield
     finally:
         _work.pop(piece, None)
@@ -56,9 +56,14 @@ def delaying_forks(longest_seconds: float = _WORK_SECONDS) -> Iterator[None]:
 
 def _before_fork() -> None:
     """Wait for a moment without work. Until then new work may begin, because the awaited work may depend on it."""
-    own, deadline = threading.get_ident(), monotonic() + _WORK_SECONDS
+    own, forked_at = threading.get_ident(), monotonic()
+    if own in _forking_threads:  # The hook is registered twice.
+        return
     _forking_threads.add(own)
-    while any(thread != own and monotonic() < min(until, deadline) for thread, until in _work.copy().values()):
+    while any(
+        thread != own and monotonic() < min(began_at, forked_at) + longest_seconds
+        for thread, began_at, longest_seconds in _work.copy().values()
+    ):
         _forking_threads.discard(own)
         sleep(_LOOK_SECONDS)
         _forking_threads.add(own)

@@ -231,7 +231,21 @@ class Lease:
 
 async def grant_lease(client: Calls, ttl_seconds: Ttl) -> Lease:
     """Return a new lease, which is not renewed yet. Raises LimitReached, and the errors of a write."""
-    sent_at = client._caller.driver.seconds()
-    body = msgspec.json.encode({"ttl": to_seconds(ttl_seconds)})
-    granted = decode_write(await client._write(Request("POST", "/v1/leases", body=body)), read_lease)
-    return Lease(client, granted.lease, granted.ttl_seconds, sent_at)
+    caller, body = client._caller, msgspec.json.encode({"ttl": to_seconds(ttl_seconds)})
+    deadline = caller.deadline()
+    while True:
+        sent_at = caller.driver.seconds()
+        granted = decode_write(await client._write(Request("POST", "/v1/leases", body=body)), read_lease)
+        lease = Lease(client, granted.lease, granted.ttl_seconds, sent_at)
+        renewed_at = caller.driver.seconds()
+        if lease.remaining_seconds > lease.ttl_seconds / 3 or renewed_at >= deadline:
+            return lease
+        # Retries have used up its time, and the first attempt may be the one that has created it.
+        try:
+            await client.renew(lease.id, deadline - renewed_at)
+        except LeaseNotFound:
+            continue
+        except ClientError:
+            return lease
+        lease._expires_at = renewed_at + lease.ttl_seconds
+        return lease

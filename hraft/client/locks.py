@@ -404,10 +404,10 @@ class Observation(AsyncIterator["Incumbent | None"]):
         return self._last
 
     async def _read(self) -> None:
-        page = await self._client.get_many(self._prefix, limit=1, keys_only=True)
-        # The watch begins before the pages are read, so it includes the changes in the meantime.
-        self._candidates = await _entries(self._client, self._prefix)
-        self._watch = self._client.watch(prefix=self._prefix, since=page.revision)
+        # The changes of an earlier revision would bring back candidates that have left, and make one of them seem to lead.
+        queue, revision = await read_queue(self._client, self._prefix)
+        self._candidates = {pair.key: pair for pair in queue}
+        self._watch = self._client.watch(prefix=self._prefix, since=revision)
 
     def _update(self, change: Change) -> None:
         for event in change.events:

@@ -13,11 +13,12 @@ from itertools import count
 from types import TracebackType
 
 from hraft.client.calls import Calls
-from hraft.client.errors import ClientError, Closed, LockLost, Refused
+from hraft.client.errors import ClientError, Closed, Forbidden, LockLost, LoginNeeded, Refused
 from hraft.client.locks import Lock
 from hraft.client.transactions import Ttl, to_bytes, to_text
 
 _PERIOD_CHARACTERS_COUNT = 200
+_REFUSED_PAUSE_SECONDS = 3.0
 _NUMBER = re.compile(r"[0-9]+")
 
 
@@ -106,7 +107,9 @@ class JobRun:
                 if not reason:
                     self._tell(f"the job has run, and keeps its lock until {self._period!r} is marked as done: {error}")
                 reason = str(error)
-            await caller.closed.wait(caller.back_off(rounds_count))
+                # Only an operator can change that, and each wrong login counts against the client.
+                seconds = _REFUSED_PAUSE_SECONDS if isinstance(error, LoginNeeded | Forbidden) else caller.back_off(rounds_count)
+            await self._lock.lease._ended.wait(seconds)
 
     async def _is_done(self) -> bool:
         pair = await self._client.get(self._key)

@@ -22,7 +22,7 @@ from hraft.client.driver import Latch
 from hraft.client.encoding import read_session
 from hraft.client.errors import ClientError, LeaseNotFound, OutcomeUnknown, Unavailable
 from hraft.client.messages import IDEMPOTENCY_KEY, Request, Response, error_from, problem_document
-from hraft.client.outcomes import is_result_of_all_attempts
+from hraft.client.outcomes import is_from_stranger, is_result_of_all_attempts
 
 #: If the cluster forgets so many new sessions at once, it has too many clients.
 _NEW_SESSIONS_COUNT = 3
@@ -125,7 +125,7 @@ class Sessions:
         empty = replace(keyed, method="POST", path="/v1/txn", query="", headers=(key,), body=_NOTHING)
         with suppress(ClientError):
             probe = await self._caller.call(empty, deadline)
-            if probe.status == 200:
+            if probe.status == 200 and not is_from_stranger(probe, {}):
                 return replace(refusal, had_unknown_outcome=False)
             if problem_document(probe).get("code") == "serial_reused":
                 response = await self._caller.call(keyed, deadline)

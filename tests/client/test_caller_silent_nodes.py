@@ -74,7 +74,7 @@ def test_a_write_is_repeated_with_its_key_only() -> None:
     assert 4 == outcome_of(cluster, without.put("a", "3"), 1).version, "the next write goes to another node at once"
 
 
-def test_a_silent_node_comes_last_and_holds_up_no_round() -> None:
+def test_a_silent_node_comes_last_in_each_round() -> None:
     cluster = FakeCluster()
     client = client_of(cluster)
     cluster.stopped.add(cluster.nodes[0])
@@ -82,8 +82,19 @@ def test_a_silent_node_comes_last_and_holds_up_no_round() -> None:
     outcome_of(cluster, client.get("a"), 3)
     cluster.received.clear()
     cluster.faults.extend([cluster.say(503, "no_leader")] * 6)
-    assert 0 == outcome_of(cluster, client.count("a"), 3.6)
+    assert 0 == outcome_of(cluster, client.count("a"), 15)
     assert [1, 2, 0, 1, 2, 0, 1, 2, 0, 1] == [cluster.nodes.index(received.node) for received in cluster.received]
+
+
+def test_a_failing_proxy_does_not_keep_the_timeouts_of_slow_nodes_short() -> None:
+    cluster = FakeCluster()
+
+    def answer(received: ReceivedRequest) -> Deferred[Any]:
+        is_down = received.node == cluster.nodes[0]
+        return succeed(Response(502, b"Bad Gateway")) if is_down else deferLater(cluster.clock, 0.8, cluster.answer, received)
+
+    cluster.faults.extend([answer] * 100)
+    assert 0 == outcome_of(cluster, client_of(cluster, deadline_seconds=5).count("a"), 5)
 
 
 def test_a_short_pause_stays_short_beside_a_dead_node() -> None:

@@ -8,6 +8,7 @@ from twisted.internet.defer import succeed
 from hraft.client.errors import BadResponse, OutcomeUnknown
 from hraft.client.messages import Request
 from hraft.kv.commands import Set
+from tests.client.client_cases import client_on
 from tests.support.client_calls import client_of, outcome_of
 from tests.support.fake_cluster import FakeCluster, Response
 
@@ -48,3 +49,22 @@ def test_a_call_ends_if_no_endpoint_serves_the_api():
     cluster = FakeCluster()
     write = Request("PUT", "/v1/kv/a", body=b"1", is_write=True)
     assert isinstance(call(cluster, write, cluster.lose_answer, *[stranger(400)] * 3), OutcomeUnknown)
+
+
+@pytest.mark.parametrize(("status", "code"), [(401, "unauthorized"), (403, "host_not_allowed")])
+def test_the_endpoints_forward_if_the_leader_only_accepts_their_requests(status, code):
+    """They are proxies that add the credentials, or change the host."""
+    cluster = FakeCluster()
+    refusal = cluster.say(status, code, "not done")
+    cluster.faults.extend([lambda received: refusal(received) if received.node == cluster.nodes[0] else None] * 100)
+    client = client_on(cluster, cluster.nodes[1:])
+    assert [1, 2] == [outcome_of(cluster, client.put("a", "1"), 1).version for _ in range(2)]
+
+
+def test_a_page_of_a_proxy_does_not_make_a_refusal_certain():
+    cluster = FakeCluster()
+    client = client_of(cluster)
+    outcome_of(cluster, client.put("a", "1"), 0)
+    cluster.faults.extend([cluster.lose_answer, cluster.say(403, "forbidden"), *[stranger(200)] * 3])
+    client._caller.endpoints.urls = client._caller.endpoints.urls[:1]
+    assert isinstance(outcome_of(cluster, client.put("a", "2"), 1), OutcomeUnknown)

@@ -166,3 +166,24 @@ class LeaseTests(ClientTestCase):
         self.assertEqual([1], called)
         gc.collect()
         self.assertEqual([], self.flushLoggedErrors())
+
+
+class SlowGrantTests(ClientTestCase):
+    def granted_after(self, first_fault):
+        self.done(self.client.put("a", "1"))
+        self.cluster.faults.extend([first_fault, self.cluster.hang, self.cluster.hang])
+        granting = self.begin(self.client.lease(5))
+        while not granting.called:
+            self.cluster.advance(0.5)
+        return self.successResultOf(granting)
+
+    def test_a_lease_that_has_expired_during_its_retries_is_replaced(self) -> None:
+        lease = self.granted_after(self.cluster.hang)
+        self.assertTrue(lease.is_held)
+        self.assertIsNotNone(self.cluster.store.lease(lease.id))
+
+    def test_a_lease_that_was_granted_by_a_late_retry_is_renewed(self) -> None:
+        self.cluster.hang = lambda received: Deferred()
+        lease = self.granted_after(self.cluster.hang)
+        self.assertGreater(lease.remaining_seconds, 4)
+        self.assertEqual(1, self.cluster.store.leases_count)

@@ -9,7 +9,7 @@ from random import Random
 from typing import Any
 from unittest import mock
 
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
@@ -396,6 +396,25 @@ class ElectionTests(ClientTestCase):
         self.cluster.advance(2)
         self.assertEqual(b"two", self.successResultOf(waiting).value)
         observation.close()
+
+    def test_an_observer_never_sees_a_candidate_that_has_not_led(self) -> None:
+        first, second, third = (self.new_client().elect("office", ttl_seconds=90) for _ in range(3))
+        self.done(first.campaign("one"))
+
+        def then_much_happens(received: Any) -> Any:
+            answer = self.cluster.answer(received)
+            self.begin(second.campaign("two", 0)).addErrback(lambda failure: None)
+            self.done(first.resign())
+            self.done(third.campaign("three"))
+            return succeed(answer)
+
+        self.cluster.faults.append(then_much_happens)
+        observation, seen = self.client.elect("office").observe(), []
+        while (leader := self.begin(observation.__anext__())).called:
+            seen.append(getattr(self.successResultOf(leader), "value", None))
+        observation.close()
+        leader.addErrback(lambda failure: failure.trap(StopAsyncIteration))
+        self.assertEqual([b"one", None, b"three"], seen)
 
     def test_a_fence_is_a_value(self) -> None:
         """A fence can be compared and stored."""

@@ -138,7 +138,7 @@ ROWS = {
     "LeaderElection.proclaim": Row(1, 1, lambda election: election.proclaim("1"), a_won_election),
     "LeaderElection.txn": Row(1, 1, lambda election: election.txn([Put("b", "1")]), a_won_election),
     "LeaderElection.leader": Row(1, 0, LeaderElection.leader, a_won_election),
-    "LeaderElection.observe": Row(2, 0, observe, a_won_election),
+    "LeaderElection.observe": Row(1, 0, observe, a_won_election),
 }
 
 

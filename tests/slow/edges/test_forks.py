@@ -106,6 +106,22 @@ entered.wait()
 signal.alarm(20)
 in_child(lambda: None)
 """,
+    "attempts that follow each other without a gap delay a fork only once": """
+async def work():
+    with forks.delaying_forks(1):
+        entered.set()
+        forking.wait()
+
+def sleep(seconds):
+    steps.append(seconds)
+    forks._work["another attempt"] = 0, len(steps) / 10, 1
+
+forks.monotonic, forks.sleep = lambda: len(steps) / 10, sleep
+start(work)
+entered.wait()
+in_child(lambda: None)
+assert len(steps) == 10, len(steps)
+""",
     "work may fork": """
 signal.alarm(20)
 with forks.delaying_forks(3600):
