@@ -34,3 +34,11 @@ def parse_seconds(text: str) -> float:
     if not parts:
         raise ValueError(f"expected a duration, such as {DURATION_EXAMPLES}")
     return sign * sum(parts)
+
+
+def parse_whole_seconds(text: str) -> int:
+    """Return the seconds of a duration that has no fraction of a second. Raises ValueError, without the text."""
+    seconds = round(parse_seconds(text), 6)  # In floats, 1.1 hours are a little more than 3,960 seconds.
+    if not seconds.is_integer():
+        raise ValueError("expected a duration in whole seconds")
+    return int(seconds)

@@ -19,6 +19,7 @@ from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 
 from hraft import limits
+from hraft.cli.duration_options import Seconds
 from hraft.cli.printing import complain
 from hraft.cli.reactor import run_in_reactor
 from hraft.cli.session import Session, pass_session
@@ -79,7 +80,7 @@ class Asker(Protocol):
 
 
 @click.command()
-@click.option("--seconds", type=click.FloatRange(min=0.5, max=3600), default=5.0, show_default=True)
+@click.option("--seconds", type=Seconds(min=0.5, max=3600), default=5.0, show_default=True)
 @click.option("--clients", type=click.IntRange(min=1, max=1000), default=16, show_default=True)
 @click.option("--reads", is_flag=True, help="Measure linearizable reads instead of writes.")
 @click.option("--value-bytes", type=click.IntRange(min=0, max=100_000), default=32, show_default=True)

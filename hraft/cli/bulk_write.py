@@ -7,15 +7,18 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
+import msgspec
+
 from hraft import errors, limits
-from hraft.cli.key_files.entries import quoted
+from hraft.cli.key_files.entries import Warn, quoted
 from hraft.cli.printing import complain
 from hraft.cli.progress import progress
 from hraft.cli.session import Session
 from hraft.client.client import Client
+from hraft.client.encoding import transaction_document
 from hraft.client.errors import OutcomeUnknown
-from hraft.client.results import GetDone, TxnDone
-from hraft.client.transactions import Compare, Delete, Get, Put, Txn, to_bytes
+from hraft.client.results import DeleteDone, GetDone, TxnDone
+from hraft.client.transactions import Compare, Comparison, Delete, Get, Put, Txn, to_bytes
 from hraft.kv.ranges import prefix_end
 
 #: Keys in one transaction, which compares the value and the lease of each.
@@ -55,6 +58,8 @@ def reporting(session: Session, keys_count: int, verb: str = "write", participle
     tally = Tally(keys_count, verb, participle)
     try:
         yield tally
+    except PartlyWritten:
+        raise
     except (errors.HraftError, OSError) as error:
         if not isinstance(error, errors.OutcomeUnknown):
             if not tally.has_changed:
@@ -81,22 +86,70 @@ def check_sizes(puts: Sequence[Put]) -> None:
             )
 
 
-async def write_keys(session: Session, client: Client, puts: Sequence[Put]) -> int:
-    """Set the keys that do not have their value and lease yet, and return their number.
+async def write_keys(session: Session, client: Client, puts: Sequence[Put], warn: Warn) -> int:
+    """Set the keys that do not have their value and lease yet, at one revision if they fit into one, and return their number.
 
     Each key must occur once, and pass `check_sizes`. Raises PartlyWritten if a key may have changed before an error, and
     otherwise the error itself. At a signal, the number of written keys is printed.
     """
-    changed_count = 0
     with reporting(session, len(puts)) as tally:
         await check_permissions(session, client, puts)
-        with progress(session.printing, "writing", len(puts)) as advance:
-            for batch in batches(puts):
-                tally.pending_count = len(batch)
-                changed_count += await write_batch(client, batch)
-                tally.add(len(batch), has_changed=changed_count > 0)
-                advance(len(batch))
+        if len(list(batches(puts))) > 1:
+            remaining = await _without_first_unchanged(session, client, puts)
+            tally.add(len(puts) - len(remaining), has_changed=False)
+            if remaining and fits_into_transaction(remaining):
+                tally.pending_count = len(remaining)
+                await client.txn(then=remaining)
+                return len(remaining)
+            puts = remaining
+        changed_count, _ = await write_in_parts(session, client, puts, (), tally, warn)
     return changed_count
+
+
+async def _without_first_unchanged(session: Session, client: Client, puts: Sequence[Put]) -> list[Put]:
+    """Leave out unchanged keys until the others are too many for one transaction. Writing in parts compares the rest anyway."""
+    changed: list[Put] = []
+    compared_count = 0
+    with progress(session.printing, "comparing", len(puts)) as advance:
+        for batch in batches(puts):
+            found = await _compare(client, batch, is_written=False)
+            changed += [put for change, put in zip(found, batch, strict=True) if change is not None]
+            compared_count += len(batch)
+            advance(len(batch))
+            if any(found) and len(changed) > 1 and not fits_into_transaction(changed):
+                break
+    return [*changed, *puts[compared_count:]]
+
+
+def fits_into_transaction(operations: Sequence[Put | Delete], guards: Sequence[Comparison] = ()) -> bool:
+    """Return whether a node accepts these operations and comparisons in one request."""
+    if max(len(operations), len(guards)) > limits.TRANSACTION_OPERATIONS_COUNT:
+        return False
+    return len(msgspec.json.encode(transaction_document(guards, operations, ()))) <= limits.REQUEST_BODY_BYTES
+
+
+async def write_in_parts(
+    session: Session, client: Client, puts: Sequence[Put], deletions: Sequence[bytes], tally: Tally, warn: Warn
+) -> tuple[int, int]:
+    """Set the keys that differ, and then delete those of `deletions` that do not expire. Return the numbers of both."""
+    parts = list(batches(puts))
+    if len(parts) + len(deletions) > 1:
+        warn("the changes do not fit into one transaction, so programs can see a part of them until the import has ended")
+    changed_count = deleted_count = 0
+    with progress(session.printing, "writing", len(puts) + len(deletions)) as advance:
+        for batch in parts:
+            tally.pending_count = len(batch)
+            changed_count += await write_batch(client, batch)
+            tally.add(len(batch), has_changed=changed_count > 0)
+            advance(len(batch))
+        for start in range(0, len(deletions), _KEYS_COUNT):
+            each = [Txn([Compare(key).lease == 0], [Delete(key)]) for key in deletions[start : start + _KEYS_COUNT]]
+            tally.pending_count = len(each)
+            results = (await client.txn(then=each)).results
+            deleted_count += sum(isinstance(done, TxnDone) and done.results == (DeleteDone(1),) for done in results)
+            tally.add(len(each), has_changed=deleted_count > 0)
+            advance(len(each))
+    return changed_count, deleted_count
 
 
 async def write_batch(client: Client, batch: list[Put]) -> int:

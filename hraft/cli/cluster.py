@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 import click
 
+from hraft.cli.duration_options import Seconds
 from hraft.cli.printing import complain, mebibytes, shown
 from hraft.cli.session import CHECK_ENDPOINTS, UNAVAILABLE, UNKNOWN, Session, pass_session
 from hraft.cli.unreached_members import has_quorum, indirect, is_fresh, is_online, statuses_behind, with_contacts
@@ -87,7 +88,7 @@ _NODE_TIMEOUT_SECONDS = 3.0
 
 @click.command()
 @click.option("--follow", "-f", is_flag=True, help="Repeat until interrupted with Ctrl-C.")
-@click.option("--interval", "interval_seconds", type=click.FloatRange(min=0.1), default=1.0, show_default=True)
+@click.option("--interval", "interval_seconds", type=Seconds(min=0.1), default=1.0, show_default=True)
 @pass_session
 def status(session: Session, follow: bool, interval_seconds: float) -> None:
     """Show the status that each node reports; exit code 3 if a member is offline or the cluster has no leader."""

@@ -3,22 +3,25 @@
 from __future__ import annotations
 
 import json
-from functools import partial
-from typing import IO
+from collections.abc import Sequence
+from functools import cache, partial
+from typing import IO, TYPE_CHECKING
 
 import click
 
 from hraft.cli.bulk_write import changes_of, check_sizes, write_keys
+from hraft.cli.key_files.entries import Warn
 from hraft.cli.key_files.formats import READERS, WRITERS, file_of, read_keys
 from hraft.cli.keys import bytes_of, read_input
+from hraft.cli.prefix_import import PrefixImport
+from hraft.cli.prefix_reading import read_prefix
 from hraft.cli.printing import complain, field, shortened, shown
-from hraft.cli.progress import progress
 from hraft.cli.session import Session, pass_session
-from hraft.client.client import Client
-from hraft.client.errors import Compacted, Refused
-from hraft.client.results import Page
 from hraft.client.transactions import Put, to_bytes
 from hraft.errors import HraftError
+
+if TYPE_CHECKING:
+    from hraft.cli.model_check import ModelCheck
 
 
 def _warn(session: Session, text: str) -> None:
@@ -29,43 +32,109 @@ def _warn(session: Session, text: str) -> None:
 @click.argument("file", type=click.File("rb"))
 @click.option("--prefix", default="", help="Put this before each key of the file.")
 @click.option("--format", "kind", type=click.Choice(list(READERS)), help="Format of the file.  [default: from its name]")
+@click.option(
+    "--model",
+    "model_name",
+    metavar="MODULE:CLASS",
+    help="Write nothing unless all keys that the prefix would have fit this class of settings, such as app.settings:Settings.",
+)
+@click.option("--prune", "is_pruning", is_flag=True, help="Delete the other keys with the prefix, except for those that expire.")
 @click.option("--dry-run", "is_dry_run", is_flag=True, help="Print the keys that would change, and write nothing.")
 @pass_session
-def import_keys(session: Session, file: IO[bytes], prefix: str, kind: str | None, is_dry_run: bool) -> None:
+def import_keys(
+    session: Session, file: IO[bytes], prefix: str, kind: str | None, model_name: str | None, is_pruning: bool, is_dry_run: bool
+) -> None:
     """Set the keys in FILE, or on stdin (-): JSON, TOML, an .env file, or CSV with the columns key and value.
 
     Nested names become keys like db/host. The JSON can also be the output of `consul kv export` or `etcdctl get -w json`.
 
-    Keys that have their value already are not written again. After an error, repeat the command.
+    Keys that have their value already are not written again. Up to 128 changes are one revision. After an error, repeat the
+    command. The exit code is 2 if the file cannot be read, or keys do not fit the model.
     """
+    warn = cache(partial(_warn, session))  # Each attempt has the same warnings.
+    if is_pruning:
+        _check_pruned_prefix(prefix)
+    elif model_name is not None and prefix[-1:].isalnum():
+        warn(f"the keys begin with {prefix!r} without a slash; did you mean --prefix {prefix}/?")
+    model = None if model_name is None else _model_check(session, model_name, prefix, warn)
+    values = _read_file(file, kind, prefix, model, is_pruning, warn)
+    puts = [Put(key, value) for key, value in values.items()]
+    if model is not None and is_pruning:
+        try:
+            model.check(values)  # The file must be complete, so its errors need no node.
+        except ValueError as error:
+            session.fail(error)
+    whole = PrefixImport(session, bytes_of(prefix), values, is_pruning, model, warn) if is_pruning or model else None
+    if is_dry_run:
+        changes, deletions = session.run(whole.plan)[:2] if whole else (session.run(partial(changes_of, session, puts=puts)), [])
+        _print_changes(session, changes, deletions)
+        changed_count, deleted_count = len(changes), len(deletions)
+    elif whole:
+        changed_count, deleted_count = session.run(whole.write)
+    else:
+        changed_count, deleted_count = session.run(partial(write_keys, session, puts=puts, warn=warn)), 0
+    _print_counts(session, changed_count, len(puts) - changed_count, deleted_count if is_pruning else None, is_dry_run)
+
+
+def _check_pruned_prefix(prefix: str) -> None:
+    if not prefix:
+        raise click.UsageError("--prune needs a --prefix, such as web/; without one, it would delete all other keys of the store")
+    if prefix[-1].isalnum():
+        raise click.UsageError(f"--prune would also delete keys such as {prefix + '2/a'!r}; did you mean --prefix {prefix}/?")
+
+
+def _model_check(session: Session, name: str, prefix: str, warn: Warn) -> ModelCheck:
+    from hraft.cli.model_check import ModelCheck  # Other imports start faster without typed settings.
+
+    try:
+        return ModelCheck(name, bytes_of(prefix), session.printing, warn)
+    except ValueError as error:
+        raise click.UsageError(f"--model {name}: {error}") from error
+
+
+def _read_file(
+    file: IO[bytes], kind: str | None, prefix: str, model: ModelCheck | None, is_pruning: bool, warn: Warn
+) -> dict[bytes, bytes]:
+    """Return the keys of the file with the prefix, and their values."""
     name = str(getattr(file, "name", "stdin"))
     try:
-        found = read_keys(read_input(file), name, kind, lambda text: _warn(session, f"{name}: {text}"))
-        puts = [Put(bytes_of(prefix) + key, value) for key, value in found.items()]
-        check_sizes(puts)
+        data = read_input(file)
+        if is_pruning and not data.strip():
+            raise ValueError("it is empty, so --prune would delete all keys; if you want that, write a comment into it")
+        found = read_keys(data, name, kind, lambda text: warn(f"{name}: {text}"), model.key_for_variable if model else None)
+        values = {bytes_of(prefix) + key: value for key, value in found.items()}
+        check_sizes([Put(key, value) for key, value in values.items()])
     except ValueError as error:
         raise click.UsageError(f"{name} cannot be imported: {error}") from error
-    if is_dry_run:
-        changed_count = session.run(partial(_print_changes, session, puts))
-    else:
-        changed_count = session.run(lambda client: write_keys(session, client, puts))
-    unchanged_count = len(puts) - changed_count
-    if session.printing.is_json:
-        session.printing.document({"changed": changed_count, "unchanged": unchanged_count})
-    else:
-        session.printing.line(f"{changed_count} keys {'would change' if is_dry_run else 'changed'}, {unchanged_count} unchanged")
+    return values
 
 
-async def _print_changes(session: Session, puts: list[Put], client: Client) -> int:
-    """Print the keys that an import would set, and return their number."""
-    changes = [(change, to_bytes(put.key), to_bytes(put.value)) for change, put in await changes_of(session, client, puts)]
+def _print_changes(session: Session, puts: Sequence[tuple[str, Put]], deletions: Sequence[bytes]) -> None:
+    """Print what an import would do. The values of deleted keys are not in the file, and stay out of the log of a CI."""
+    changes = [(change, to_bytes(put.key), to_bytes(put.value)) for change, put in puts]
     if session.printing.is_json:
         for change, key, value in changes:
             session.printing.document({"change": change, **field("key", key), **field("value", value)})
-    elif changes:
+        for key in deletions:
+            session.printing.document({"change": "deleted", **field("key", key)})
+    elif changes or deletions:
+        changes += [("deleted", key, b"") for key in deletions]
         rows = ((change, shown(key), shortened(value)) for change, key, value in changes)
         session.printing.table(("CHANGE", "KEY", "VALUE"), rows, is_last_cut=True)
-    return len(changes)
+
+
+def _print_counts(
+    session: Session, changed_count: int, unchanged_count: int, deleted_count: int | None, is_dry_run: bool
+) -> None:
+    counts = {"changed": changed_count, "unchanged": unchanged_count}
+    line = f"{changed_count} keys {'would change' if is_dry_run else 'changed'}, {unchanged_count} unchanged"
+    if deleted_count is not None:
+        counts["deleted"] = deleted_count
+        line += f", {deleted_count} {'would be deleted' if is_dry_run else 'deleted'}"
+    if session.printing.is_json:
+        session.printing.document(counts)
+    else:
+        session.printing.line(line)
 
 
 @click.command("export")
@@ -79,38 +148,11 @@ def export_keys(session: Session, prefix: str, kind: str) -> None:
 
     Keys that expire are left out, such as locks. For a whole cluster, use `hraft backup`.
     """
-    found = session.run(partial(_read_prefix, session, bytes_of(prefix)))
+    start, warn = bytes_of(prefix), partial(_warn, session)
+    pairs, _ = session.run(lambda client: read_prefix(session, client, start, "export", warn))
+    found = {pair.key[len(start) :]: pair.value for pair in pairs if pair.lease is None}
     try:
-        data = file_of(found, kind, partial(_warn, session))
+        data = file_of(found, kind, warn)
     except ValueError as error:
         session.fail(HraftError(str(error)))
     session.printing.raw(data)
-
-
-async def _read_prefix(session: Session, prefix: bytes, client: Client) -> dict[bytes, bytes]:
-    """Return the keys that do not expire, without their prefix."""
-    found: dict[bytes, bytes] = {}
-    page = first = await client.get_many(prefix)
-    is_mixed = False
-    with progress(session.printing, "reading", first.count) as advance:
-        while True:
-            found.update((pair.key[len(prefix) :], pair.value) for pair in page.pairs if pair.lease is None)
-            advance(len(page.pairs))
-            if page.next is None:
-                break
-            page = await _next_page(client, prefix, page.next, first.revision)
-            is_mixed = is_mixed or page.revision != first.revision
-    if is_mixed:
-        _warn(session, "the store has changed during the export, and nodes of hraft 0.2 cannot return one revision")
-    return found
-
-
-async def _next_page(client: Client, prefix: bytes, after: bytes, revision: int) -> Page:
-    try:
-        return await client.get_many(prefix, after=after, revision=revision)
-    except Compacted as error:
-        raise HraftError("the store has changed too much during the export; repeat it, or use `hraft backup`") from error
-    except Refused as error:
-        if error.code != "bad_request":
-            raise
-    return await client.get_many(prefix, after=after)  # hraft 0.2 does not have the parameter.

@@ -11,6 +11,7 @@ import click
 import msgspec
 
 from hraft.cli.bulk_write import delete_in_parts
+from hraft.cli.duration_options import WholeSeconds
 from hraft.cli.printing import Printing, field, shortened, shown
 from hraft.cli.session import NO, Session, pass_session
 from hraft.client.client import Client
@@ -94,7 +95,7 @@ def get(session: Session, key: str, level: Any, revision: int | None, raw: bool,
 @click.argument("key")
 @click.argument("value", required=False)
 @click.option("--lease", type=click.IntRange(min=1), help="Attach the key to this lease, which deletes it on expiry.")
-@click.option("--ttl", type=click.IntRange(min=1), help="Delete the key after this many seconds, unless it is set again.")
+@click.option("--ttl", type=WholeSeconds(min=1), help="Delete the key after this many seconds, unless it is set again.")
 @click.option(
     "--if-revision", type=click.IntRange(min=1), help="Write only if this is the revision of the last change of the key."
 )
@@ -129,7 +130,7 @@ def put(
 @click.command()
 @click.argument("key")
 @click.option("--by", type=int, default=1, show_default=True, help="The number to add; it can be negative.")
-@click.option("--ttl", type=click.IntRange(min=1), help="Delete the key after this many seconds, unless it expires already.")
+@click.option("--ttl", type=WholeSeconds(min=1), help="Delete the key after this many seconds, unless it expires already.")
 @pass_session
 def increment(session: Session, key: str, by: int, ttl: int | None) -> None:
     """Add 1 to the number in KEY atomically, and print the sum. A missing key counts as 0."""

@@ -6,6 +6,7 @@ from typing import Any
 
 import click
 
+from hraft.cli.duration_options import WholeSeconds
 from hraft.cli.printing import field, shown
 from hraft.cli.session import Session, pass_session
 from hraft.client.client import Client
@@ -21,10 +22,10 @@ def lease() -> None:
 
 
 @lease.command()
-@click.argument("ttl", type=click.IntRange(min=1))
+@click.argument("ttl", type=WholeSeconds(min=1))
 @pass_session
 def grant(session: Session, ttl: int) -> None:
-    """Grant a lease with a lifetime of TTL seconds, and print its id."""
+    """Grant a lease with a lifetime of TTL, such as 60 (seconds) or 5m, and print its id."""
 
     async def body(client: Client) -> Any:
         return await client.lease(ttl)

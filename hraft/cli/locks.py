@@ -19,6 +19,7 @@ from twisted.internet.interfaces import IDelayedCall
 
 from hraft import limits
 from hraft.cli import processes
+from hraft.cli.duration_options import Seconds, WholeSeconds
 from hraft.cli.keys import bytes_of
 from hraft.cli.lock_holders import break_lock, show_locks
 from hraft.cli.printing import complain, field, shown
@@ -218,13 +219,13 @@ def _has_terminal() -> bool:
 
 ttl_option = click.option(
     "--ttl",
-    type=click.IntRange(min=1),
+    type=WholeSeconds(min=1),
     default=limits.CLIENT_LEASE_TTL_SECONDS,
     show_default=True,
     help="Lifetime of the lock in seconds if this program fails.",
 )
 wait_option = click.option(
-    "--wait", "wait_seconds", type=click.FloatRange(min=0), help="Seconds to wait for the lock; 0 means a single attempt."
+    "--wait", "wait_seconds", type=Seconds(min=0), help="Seconds to wait for the lock; 0 means a single attempt."
 )
 
 

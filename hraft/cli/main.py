@@ -21,6 +21,7 @@ from click.core import ParameterSource
 from click.exceptions import NoArgsIsHelpError
 
 from hraft import __version__, limits
+from hraft.cli.duration_options import Seconds
 from hraft.cli.printing import BROKEN_PIPE, OutputFailed, Printing, complain, discard, output
 from hraft.errors import in_words, printable
 
@@ -283,7 +284,7 @@ Exit codes:
 @click.option(
     "--timeout",
     "timeout_seconds",
-    type=click.FloatRange(min=0, min_open=True),
+    type=Seconds(min=0, min_open=True),
     default=limits.CLIENT_DEADLINE_SECONDS,
     show_default=True,
     help="Seconds to retry before giving up.",
@@ -293,7 +294,7 @@ Exit codes:
 def main(context: click.Context, /, is_json: bool, **options: Any) -> None:
     """Read and change the data of a hraft cluster, and manage its nodes.
 
-    The options can also follow the command.
+    The options can also follow the command. A DURATION is a number of seconds, or such as 90s, 5m, 1h30m or PT5M.
 
     \b
     Examples:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import sys
 import time
 from collections.abc import Callable
@@ -11,6 +10,7 @@ from functools import partial
 
 import click
 
+from hraft.cli.duration_options import Seconds
 from hraft.cli.keys import bytes_of
 from hraft.cli.locks import CommandRunner, Locking, ttl_option
 from hraft.cli.printing import complain
@@ -20,20 +20,23 @@ from hraft.client.client import Client
 from hraft.client.errors import LockLost
 from hraft.client.locks import this_program
 from hraft.client.once import JobRun, check_period
+from hraft.durations import parse_whole_seconds
 
-_UNIT_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 7 * 86_400}
+_LONGEST_INTERVAL_SECONDS = 99_999 * 7 * 86_400
 #: The first Monday of Unix time.
 _MONDAY_SECONDS = 4 * 86_400
 
 
 def present_period(every: str, now: Callable[[], float] = time.time) -> str:
     """Return the beginning of the interval, such as "1d", that contains the present Unix time. Raises ValueError."""
-    found = re.fullmatch(r"([1-9][0-9]{0,4})([smhdw])", every)
-    if found is None:
+    try:
+        interval_seconds = 0 if ":" in every else parse_whole_seconds(every)  # 03:00 looks like a time of day.
+    except ValueError:
+        interval_seconds = 0
+    if not 0 < interval_seconds <= _LONGEST_INTERVAL_SECONDS:
         raise ValueError(f"{every[:40]!r} is not an interval: write a number and one of s, m, h, d and w, as in 15m or 1d")
-    interval_seconds = int(found[1]) * _UNIT_SECONDS[found[2]]
     now_seconds = int(now())
-    start_seconds = now_seconds - (now_seconds - (_MONDAY_SECONDS if found[2] == "w" else 0)) % interval_seconds
+    start_seconds = now_seconds - (now_seconds - (_MONDAY_SECONDS if "w" in every.lower() else 0)) % interval_seconds
     return f"{datetime.fromtimestamp(start_seconds, timezone.utc):%Y-%m-%dT%H:%M:%SZ}"
 
 
@@ -43,7 +46,7 @@ def present_period(every: str, now: Callable[[], float] = time.time) -> str:
 @click.option("--every", metavar="INTERVAL", help="Length of the periods in UTC, such as 15m, 1h, 1d or 1w.")
 @click.option("--period", metavar="TEXT", help="The period itself, such as 2027-03 or release-42.")
 @ttl_option
-@click.option("--wait", "wait_seconds", type=click.FloatRange(min=0), help="Seconds to wait while another machine runs the job.")
+@click.option("--wait", "wait_seconds", type=Seconds(min=0), help="Seconds to wait while another machine runs the job.")
 @pass_session
 def once(
     session: Session,

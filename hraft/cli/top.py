@@ -10,6 +10,7 @@ import click
 import msgspec
 from twisted.internet.defer import Deferred, DeferredList
 
+from hraft.cli.duration_options import WholeSeconds
 from hraft.cli.printing import complain, shown
 from hraft.cli.reactor import run_in_reactor
 from hraft.cli.session import Session, pass_session
@@ -24,7 +25,7 @@ _COLUMNS: Final = ("KIND", "NAME", "PER SECOND", "MEAN", "LONGEST")
 
 
 @click.command()
-@click.option("--seconds", type=click.IntRange(1, 10), default=2, show_default=True, help="Time between two results.")
+@click.option("--seconds", type=WholeSeconds(1, 10), default=2, show_default=True, help="Time between two results.")
 @click.option("--count", type=click.IntRange(min=1), help="End after this number of results.  [default: at Ctrl-C]")
 @click.option("--rows", "rows_count", type=click.IntRange(1, 20), default=5, show_default=True, help="Rows of each kind.")
 @pass_session

@@ -12,53 +12,9 @@ import pytest
 from hraft.cli.printing import Printing
 from hraft.cli.progress import progress
 from hraft.cli.session import Session
-from hraft.client.calls import Calls
 from hraft.client.errors import Compacted, OutcomeUnknown, Refused, Unavailable
-from hraft.client.messages import Response
 from tests.cli.cli_doubles import Terminal, run
-from tests.support.users_doubles import EVERYBODY, GuardedSite
-
-
-class Node(Calls):
-    """A client of one node. `before` has what happens before the request with a number: an exception, or a function."""
-
-    def __init__(self, who="admin"):
-        super().__init__(self, None)
-        self.site = GuardedSite()
-        self.who = who
-        self.requests = []
-        self.before = {}
-
-    def deadline(self, seconds):
-        return None
-
-    async def call(self, request, deadline=None):
-        self.requests.append(request)
-        event = self.before.get(len(self.requests), lambda: None)
-        if isinstance(event, BaseException):
-            raise event
-        event()
-        # Small pages, which the node sends at once.
-        target = f"{request.path}?{request.query}{'&limit=10' if request.path == '/v1/kv' else ''}"
-        reply = self.site.ask(request.method, target, request.body, Authorization=EVERYBODY[self.who])
-        return Response("http://a:1", reply.status, reply.headers, reply.body)
-
-    def change(self, method, target, body=None):
-        assert 200 == self.site.ask(method, target, body, "writer").status
-
-    def set(self, pairs):
-        self.change("POST", "/key", json.dumps(pairs).encode())
-
-    def count(self, prefix):
-        return self.site.ask("GET", f"/v1/kv?prefix={prefix}&count_only", who="reader").json()["count"]
-
-    def imports(self, pairs, *words, **options):
-        self.requests.clear()
-        return run(self, "import", "-", *words, stdin=json.dumps(pairs).encode(), **options)
-
-
-def numbered(count, prefix="p/", value="1"):
-    return {f"{prefix}{number:04}": value for number in range(count)}
+from tests.cli.import_doubles import Node, numbered
 
 
 def test_import_batches_writes_and_skips_unchanged_keys() -> None:
@@ -66,10 +22,10 @@ def test_import_batches_writes_and_skips_unchanged_keys() -> None:
     node = Node("writer")
     pairs = {"p/large": "x" * 200_000, **numbered(100)}
     assert "101 keys changed, 0 unchanged\n" == node.imports(pairs)[1]
-    assert ["GET", "PUT", "POST", "POST"] == [request.method for request in node.requests]
-    revision = node.site.node.state_machine.revision
+    assert ["GET", "POST", "POST", "POST"] == [request.method for request in node.requests]
+    revision = node.revision
     assert {"changed": 0, "unchanged": 101} == json.loads(node.imports(pairs, is_json=True)[1])
-    assert revision == node.site.node.state_machine.revision
+    assert revision == node.revision
     assert "1 keys changed, 0 unchanged\n" == node.imports({"a": "1"}, "--prefix", "new/")[1]
     assert 1 == node.count("new/a")
 
@@ -94,6 +50,10 @@ def test_permissions_are_checked_first(monkeypatch) -> None:
     assert "200 keys changed, 0 unchanged\n" == node.imports(numbered(200, "web/n", ""))[1]
 
 
+#: After this many requests, an import knows that more than 128 keys change.
+_COMPARISONS_COUNT = 3
+
+
 @pytest.mark.parametrize(
     ("number", "error", "code", "message"),
     [
@@ -108,12 +68,36 @@ def test_permissions_are_checked_first(monkeypatch) -> None:
 def test_an_import_that_is_cut_off(number, error, code, message) -> None:
     """The exit code says that nothing was done only if that is true. Repeating the command completes it."""
     node = Node("writer")
-    node.before = {number: error}
+    node.before = {_COMPARISONS_COUNT + number: error}
     result, _ = node.imports(numbered(200))
     assert (code, 64 * (number - 1)) == (result.exit_code, node.count("p/"))
     assert message in result.stderr
     node.before = {}
     assert 64 * (number - 1) == json.loads(node.imports(numbered(200), is_json=True)[1])["unchanged"]
+
+
+@pytest.mark.parametrize("changed", [(0, 199), range(72, 200)], ids=["first and last", "128"])
+def test_changes_that_fit_into_a_transaction_are_one_revision(changed) -> None:
+    node = Node("writer")
+    node.set(numbered(200))
+    revision = node.revision
+    result, printed = node.imports(numbered(200) | {f"p/{number:04}": "2" for number in changed})
+    assert f"{len(changed)} keys changed, {200 - len(changed)} unchanged\n" == printed
+    assert revision + 1 == node.revision
+    assert "" == result.stderr
+
+
+@pytest.mark.parametrize("pairs", [numbered(129), numbered(2, value="x" * 1_200_000)], ids=["many", "large"])
+def test_more_changes_get_a_warning_that_programs_can_see_a_part(pairs) -> None:
+    node = Node("writer")
+    assert "programs can see a part" in node.imports(pairs)[0].stderr
+    assert len(pairs) == node.count("p/")
+
+
+def test_a_large_import_compares_only_its_first_keys_twice() -> None:
+    node = Node("writer")
+    node.imports(numbered(640))
+    assert _COMPARISONS_COUNT + 10 == len(node.requests)
 
 
 def test_dry_run() -> None:

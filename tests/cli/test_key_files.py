@@ -72,7 +72,7 @@ def test_text_stays_text() -> None:
         ("json", b'{"a": "\\ud800"}', "the key 'a' or its value has half of a surrogate pair"),
         pytest.param("json", b'{"a":' * 200_000, "nested too deeply", id="nested"),
         ("json", b'[{"key": "a", "value": "blue"}]', "not that of `consul kv export`.*flags"),
-        ("json", b'{"header": {"cluster_id": 1, "revision": 2}, "kvs": [{"key": "YQ=="}], "count": 1}', "--keys-only"),
+        ("json", b'{"header": {"cluster_id": 1, "revision": 2}, "count": 1}', "--count-only"),
         ("toml", b"a = 1\nb = blue", "it is not TOML: .*line 2.*'b = blue'"),
         ("json", b'{"a": 1,}', "it is not JSON, which has no comments and no comma after the last item"),
         (None, b"", "it is empty"),
@@ -149,12 +149,26 @@ def sourced(shell, path, names):
     return dict(zip(names, done.stdout.split(b"\0")[:-1], strict=True))
 
 
+def test_the_default_of_an_empty_variable_gets_a_warning() -> None:
+    warnings = []
+    assert b"x" == read(b"A=\nB=${A:-x}\nC=${N:-y}${B:-z}${A:-}", ".env", warnings=warnings)["B"]
+    [warning] = warnings
+    assert warning.startswith("line 2: A is empty")
+
+
+def test_keys_of_etcd_with_only_empty_values_are_read_with_a_warning() -> None:
+    warnings = []
+    data = b'{"header": {"cluster_id": 1, "revision": 2}, "kvs": [{"key": "YQ=="}], "count": 1}'
+    assert {"a": b""} == read(data, "stdin", warnings=warnings)
+    assert "--keys-only" in warnings[0]
+
+
 @pytest.mark.parametrize("shell", ["bash", "dash"])
 def test_variables_of_earlier_lines(shell, tmp_path: Path) -> None:
     """They are replaced as a shell does it."""
     path = tmp_path / "x.env"
     path.write_text('H=db\nE=\nA=pg://${H}/x\nexport B="${A} \\"${E:-1}\\" ${N:-2}${H:-3}"\nC=\'${H}\' # "$H\\n"\n')
-    found = read(path.read_bytes(), path.name)
+    found = read(path.read_bytes(), path.name, warnings=[])
     assert b'pg://db/x "1" 2db' == found["B"]
     assert sourced(shell, path, "HEABC") == found
 

@@ -18,6 +18,10 @@ from tests.cli.cli_doubles import run
         ("6h", "2027-03-04T12:00:00Z"),
         ("1d", "2027-03-04T00:00:00Z"),
         ("1w", "2027-03-01T00:00:00Z"),
+        ("P1W", "2027-03-01T00:00:00Z"),
+        ("7d", "2027-03-04T00:00:00Z"),
+        ("1h30m", "2027-03-04T13:30:00Z"),
+        ("30", "2027-03-04T13:47:30Z"),
     ],
 )
 def test_the_period_is_the_beginning_of_the_interval(every, expected):
@@ -31,6 +35,7 @@ def test_the_period_is_the_beginning_of_the_interval(every, expected):
         (("a", "--", "true"), "either --every"),
         (("a", "--every", "1d", "--period", "1", "--", "true"), "either --every"),
         (("a", "--every", "0d", "--", "true"), "15m or 1d"),
+        (("a", "--every", "03:00", "--", "true"), "15m or 1d"),
         (("a", "--every", "daily", "--", "true"), "15m or 1d"),
         (("a", "--period", "10:00", "--", "true"), "begin with the year"),
         (("", "--period", "1", "--", "true"), "empty"),

@@ -64,6 +64,8 @@ def _expanded(value: str, variables: dict[str, str], where: str, warn: Warn) -> 
             return found[0]
         if name not in variables and default is None:
             raise ValueError(f"{where}: no earlier line sets {found[0]}; set it, or put the value in single quotes")
+        if default and variables.get(name) == "":
+            warn(f"{where}: {name} is empty, so its default is used, as in a shell; python-dotenv would use the empty text")
         text = variables.get(name) or default or ""
         size += len(text)
         if size > limits.REQUEST_BODY_BYTES:

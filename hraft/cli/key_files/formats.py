@@ -6,6 +6,7 @@ Files come from editors and spreadsheets, so they can have a byte order mark, UT
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from pathlib import PurePath
 from typing import Final
 
@@ -25,8 +26,13 @@ _UNSUPPORTED: Final = {
 }
 
 
-def read_keys(data: bytes, name: str, kind: str | None, warn: Warn) -> dict[bytes, bytes]:
-    """Return the keys of a file with their values. `kind` is its format, by default that of its name. Raises ValueError."""
+def read_keys(
+    data: bytes, name: str, kind: str | None, warn: Warn, key_for_variable: Callable[[bytes], bytes] | None = None
+) -> dict[bytes, bytes]:
+    """Return the keys of a file with their values. Raises ValueError.
+
+    `kind` is its format, by default that of its name. `key_for_variable` translates the names of an .env file.
+    """
     kind = kind or _format_of(name)
     try:
         text = in_utf8(data).decode()
@@ -38,7 +44,8 @@ def read_keys(data: bytes, name: str, kind: str | None, warn: Warn) -> dict[byte
         raise ValueError(f"its name does not show the format; pass --format with one of {', '.join(READERS)}")
     found: dict[bytes, tuple[bytes, str]] = {}
     try:
-        for key, value, where in READERS[kind or "json"](text, warn):
+        for written, value, where in READERS[kind or "json"](text, warn):
+            key = key_for_variable(written) if key_for_variable and kind == "env" else written
             first_value, first_where = found.setdefault(key, (value, where))
             if first_value != value and where:
                 raise ValueError(f"{where}: the key {quoted(key)} has another value in {first_where}")

@@ -53,8 +53,10 @@ def read_etcd(text: str, warn: Warn) -> Iterator[Entry]:
         found = msgspec.json.decode(text, type=_EtcdRange, strict=False)  # The JSON gateway writes numbers as strings.
     except msgspec.MsgspecError as error:
         raise ValueError(f"it is not the output of `etcdctl get -w json`: {error}") from error
-    if found.count and not any(pair.value for pair in found.kvs):
-        raise ValueError("it has no values; run `etcdctl get` without --keys-only and --count-only")
+    if found.count and not found.kvs:
+        raise ValueError("it has no keys; run `etcdctl get` without --count-only")
+    if found.kvs and not any(pair.value for pair in found.kvs):  # etcd omits empty values, so the output cannot tell.
+        warn("all values are empty; if they should not be, run `etcdctl get` without --keys-only, and import that")
     if found.count > len(found.kvs):
         warn(f"it has only {len(found.kvs)} of {found.count} keys; run `etcdctl get` without --limit to get all")
     if expiring := [pair.key for pair in found.kvs if pair.lease]:

@@ -1,0 +1,59 @@
+"""The HTTP API of one node in memory, for `hraft import` and `hraft export`."""
+
+import json
+
+from hraft.client.calls import Calls
+from hraft.client.messages import Response
+from tests.cli.cli_doubles import run
+from tests.support.users_doubles import EVERYBODY, GuardedSite
+
+
+class Node(Calls):
+    """A client of one node. `before` has what happens before the request with a number: an exception, or a function."""
+
+    def __init__(self, who="admin"):
+        super().__init__(self, None)
+        self.site = GuardedSite()
+        self.who = who
+        self.requests = []
+        self.before = {}
+
+    def deadline(self, seconds):
+        return None
+
+    async def call(self, request, deadline=None):
+        self.requests.append(request)
+        event = self.before.get(len(self.requests), lambda: None)
+        if isinstance(event, BaseException):
+            raise event
+        event()
+        # Small pages, which the node sends at once.
+        target = f"{request.path}?{request.query}{'&limit=10' if request.path == '/v1/kv' else ''}"
+        reply = self.site.ask(request.method, target, request.body, Authorization=EVERYBODY[self.who])
+        return Response("http://a:1", reply.status, reply.headers, reply.body)
+
+    def change(self, method, target, body=None):
+        assert 200 == self.site.ask(method, target, body, "writer").status
+
+    def set(self, pairs):
+        self.change("POST", "/key", json.dumps(pairs).encode())
+
+    def count(self, prefix):
+        return self.site.ask("GET", f"/v1/kv?prefix={prefix}&count_only", who="reader").json()["count"]
+
+    @property
+    def revision(self):
+        return self.site.node.state_machine.revision
+
+    def values(self, prefix):
+        pages = self.site.ask("GET", f"/v1/kv?prefix={prefix}&limit=10", who="reader").json()
+        [pairs] = [each for each in pages.values() if isinstance(each, list)]
+        return {pair["key"]: pair["value"] for pair in pairs}
+
+    def imports(self, pairs, *words, **options):
+        self.requests.clear()
+        return run(self, "import", "-", *words, stdin=json.dumps(pairs).encode(), **options)
+
+
+def numbered(count, prefix="p/", value="1"):
+    return {f"{prefix}{number:04}": value for number in range(count)}
