@@ -5,16 +5,18 @@ from __future__ import annotations
 import asyncio
 import random
 import sys
+import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import lru_cache, partial
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 from weakref import WeakSet
 
 import aiohttp
 from yarl import URL
 
 from hraft.client.client import Client, ClientOptions
+from hraft.client.disk import RealDisk
 from hraft.client.driver import (
     CLOSED_BY_NODE,
     CONNECT_TIMEOUT,
@@ -23,6 +25,7 @@ from hraft.client.driver import (
     INCOMPLETE,
     NOT_HTTP,
     BackgroundTask,
+    Disk,
     NotSent,
     ResponseLost,
     ResponseStream,
@@ -62,6 +65,7 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
 
+T = TypeVar("T")
 _Sessions: TypeAlias = "AsyncGenerator[aiohttp.ClientSession, None]"
 #: asyncio reads into a new buffer of 256 KiB. From 128 KiB on, glibc maps and unmaps memory for it, which costs three system
 #: calls and a page fault for each response.
@@ -95,6 +99,7 @@ class AsyncioDriver:
     """The I/O of the client with asyncio and aiohttp. Each event loop that uses it has its own connections."""
 
     is_blocking = False
+    disk: Disk = RealDisk()
 
     def __init__(self, files: TlsFiles) -> None:
         files.check()
@@ -105,6 +110,7 @@ class AsyncioDriver:
         self._tasks: set[asyncio.Task[None]] = set()
 
     seconds = staticmethod(monotonic_seconds)
+    wall_seconds = staticmethod(time.time)
 
     def random(self) -> float:
         return self._chance.random()
@@ -116,6 +122,9 @@ class AsyncioDriver:
         running = asyncio.ensure_future(task())
         self._tasks.add(running)
         running.add_done_callback(self._tasks.discard)
+
+    async def in_thread(self, work: Callable[[], T]) -> T:
+        return await asyncio.shield(asyncio.get_running_loop().run_in_executor(None, work))
 
     async def send(
         self, method: str, url: str, headers: Mapping[str, str], body: bytes | None, timeout_seconds: float

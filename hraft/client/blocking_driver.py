@@ -13,12 +13,14 @@ import select
 import socket
 import ssl
 import threading
-from collections.abc import Coroutine, Iterator, Mapping
+import time
+from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager, nullcontext, suppress
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
 from weakref import ref
 
+from hraft.client.disk import RealDisk
 from hraft.client.driver import (
     CLOSED_BY_NODE,
     CONNECT_TIMEOUT,
@@ -27,6 +29,7 @@ from hraft.client.driver import (
     INCOMPLETE,
     NOT_HTTP,
     BackgroundTask,
+    Disk,
     NoResponse,
     NotSent,
     ResponseLost,
@@ -60,6 +63,7 @@ class BlockingDriver:
     """The I/O of the client with sockets and threads. Its methods never suspend a coroutine."""
 
     is_blocking = True
+    disk: Disk = RealDisk()
 
     def __init__(self, files: TlsFiles) -> None:
         files.check()
@@ -78,6 +82,8 @@ class BlockingDriver:
     def seconds(self) -> float:
         return monotonic_seconds()
 
+    wall_seconds = staticmethod(time.time)
+
     def random(self) -> float:
         return self._chance.random()
 
@@ -87,6 +93,9 @@ class BlockingDriver:
     def start(self, task: BackgroundTask) -> None:
         prepare_for_threads()
         threading.Thread(target=lambda: run(task()), name="hraft-client", daemon=True).start()
+
+    async def in_thread(self, work: Callable[[], T]) -> T:
+        return work()
 
     async def send(
         self, method: str, url: str, headers: Mapping[str, str], body: bytes | None, timeout_seconds: float

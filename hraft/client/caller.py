@@ -86,15 +86,21 @@ class Caller:
         return self.driver.seconds() + (self.timeouts.deadline_seconds if within_seconds is None else within_seconds)
 
     async def call(
-        self, request: Request, deadline: float | None = None, *, is_patient: bool = False, stopped: Latch | None = None
+        self,
+        request: Request,
+        deadline: float | None = None,
+        *,
+        is_patient: bool = False,
+        is_hasty: bool = False,
+        stopped: Latch | None = None,
     ) -> Response:
         """Make a call, and return the final response, which may be an error.
 
-        With `is_patient`, it goes on until the deadline even if all endpoints refuse connections. It ends early if `stopped` is
-        set. Raises Unavailable, OutcomeUnknown, Closed.
+        With `is_patient`, it goes on until the deadline even if all endpoints refuse connections; with `is_hasty`, it ends as
+        soon as they have. It ends early if `stopped` is set. Raises Unavailable, OutcomeUnknown, Closed.
         """
         until = self.deadline() if deadline is None else deadline
-        call = _Call(self, request, until, is_patient, stopped or self.closed)
+        call = _Call(self, request, until, is_patient, is_hasty, stopped or self.closed)
         try:
             self.calls_in_progress.add(call)
             return await call.run()
@@ -216,13 +222,16 @@ class Caller:
 class _Call:
     """One call with all its attempts."""
 
-    def __init__(self, caller: Caller, request: Request, deadline: float, is_patient: bool, stopped: Latch) -> None:
+    def __init__(
+        self, caller: Caller, request: Request, deadline: float, is_patient: bool, is_hasty: bool, stopped: Latch
+    ) -> None:
         self._caller = caller
         self._driver = caller.driver
         self._request = request
         self._started_at = caller.driver.seconds()
         self._deadline = deadline
         self._is_patient = is_patient
+        self._refused_seconds = 0.0 if is_hasty else CLIENT_REFUSED_SECONDS
         self._stopped = stopped
         #: Whether an attempt of this write may have been done.
         self._has_unknown_outcome = False
@@ -398,7 +407,7 @@ class _Call:
         if verdict is not Verdict.REDIRECT and not has_redirected:
             caller.log_failure(url, self._last_error)
             caller.check_members(url)
-        refused_until = self._started_at + CLIENT_REFUSED_SECONDS
+        refused_until = self._started_at + self._refused_seconds
         caller.waiting_until = min(self._deadline, refused_until) if self._is_refused_everywhere else self._deadline
         if verdict is Verdict.UNKNOWN and self._request.is_write:
             self._has_unknown_outcome = True
@@ -418,7 +427,7 @@ class _Call:
         now = self._driver.seconds()
         if now + seconds >= self._deadline:
             raise self._deadline_error()
-        if self._may_give_up and self._is_refused_everywhere and now - self._started_at >= CLIENT_REFUSED_SECONDS:
+        if self._may_give_up and self._is_refused_everywhere and now - self._started_at >= self._refused_seconds:
             refusals = (f"{url}: {self._refusals[url]}" for url in self._caller.endpoints.urls)
             raise Unavailable(f"no node can be reached: {'; '.join(refusals)}")
         await self._stopped.wait(seconds)

@@ -12,11 +12,13 @@ import socket
 import sys
 import time
 from collections.abc import Callable, Coroutine, Mapping
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol, TypeAlias, TypeVar
 
 from hraft import limits
 from hraft.client.errors import ClientError
 from hraft.net.tls_errors import CERTIFICATE_ERRORS, explain, is_rejected_handshake
+
+T = TypeVar("T")
 
 CONNECT_TIMEOUT_SECONDS = 3.0
 #: Well below the node's timeout for idle connections: otherwise a request could be sent on a connection that the node is closing.
@@ -71,6 +73,16 @@ class ResponseStream(Protocol):
         """Close the connection if the body was not read to its end. A `read` in progress ends at once."""
 
 
+class Disk(Protocol):
+    """The files of mirrors. The methods block, and raise OSError."""
+
+    def read(self, path: str) -> bytes | None:
+        """Return the content of a file, or None if there is none."""
+
+    def update(self, path: str, change: Callable[[bytes | None], bytes | None]) -> None:
+        """Replace a file atomically by what `change` returns for its content, unless that is None. Other writers wait."""
+
+
 #: Runs until it returns. It handles its own errors.
 BackgroundTask: TypeAlias = Callable[[], Coroutine[Any, Any, None]]
 
@@ -80,9 +92,13 @@ class Driver(Protocol):
 
     #: Whether its methods block. Then exceptions of the program, as raised by signal handlers, can arrive between any two steps.
     is_blocking: bool
+    disk: Disk
 
     def seconds(self) -> float:
         """Return the time of a monotonic clock."""
+
+    def wall_seconds(self) -> float:
+        """Return the time since 1970. Unlike `seconds`, it can be compared after a restart of the machine, and can go back."""
 
     def random(self) -> float:
         """Return a random number in [0, 1), which spreads the retries of many clients."""
@@ -92,6 +108,9 @@ class Driver(Protocol):
 
     def start(self, task: BackgroundTask) -> None:
         """Run a coroutine in the background. `close` stops it."""
+
+    async def in_thread(self, work: Callable[[], T]) -> T:
+        """Return the result of a function that blocks, without blocking an event loop. A cancellation does not stop it."""
 
     async def send(
         self, method: str, url: str, headers: Mapping[str, str], body: bytes | None, timeout_seconds: float

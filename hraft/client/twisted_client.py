@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import random
+import threading
+import time
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import WeakSet
 
 from hyperlink import URL
@@ -25,6 +27,7 @@ from twisted.web.iweb import IAgent, IAgentEndpointFactory, IBodyProducer, IResp
 from zope.interface import implementer
 
 from hraft.client.client import Client, ClientOptions
+from hraft.client.disk import RealDisk
 from hraft.client.driver import (
     CLOSED_BY_NODE,
     CONNECT_TIMEOUT,
@@ -34,6 +37,7 @@ from hraft.client.driver import (
     NOT_HTTP,
     UNKNOWN_HOST,
     BackgroundTask,
+    Disk,
     NoResponse,
     NotSent,
     ResponseLost,
@@ -52,6 +56,8 @@ from hraft.old_names import old_arguments
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
+
+T = TypeVar("T")
 
 _log = Logger()
 #: Idle connections that are kept. With more concurrent calls than this, most of them open a new one.
@@ -130,6 +136,8 @@ class TwistedDriver:
     """The I/O of the client with a reactor and treq. `seconds` and `chance` replace the clock and the random source in tests."""
 
     is_blocking = False
+    disk: Disk = RealDisk()
+    wall_seconds = staticmethod(time.time)
 
     def __init__(
         self,
@@ -163,6 +171,22 @@ class TwistedDriver:
                 _log.failure("unexpected error in a background task of the client", result)
 
         running.addBoth(finished)
+
+    async def in_thread(self, work: Callable[[], T]) -> T:
+        if not getattr(self._reactor, "running", False):  # It would not deliver the result.
+            return work()
+        done: Deferred[T] = Deferred()
+
+        def run() -> None:
+            try:
+                self._reactor.callFromThread(done.callback, work())
+            except Exception:
+                self._reactor.callFromThread(done.errback, Failure())
+
+        # The pool of the reactor may be busy with the work of the program, and drops work during the shutdown.
+        threading.Thread(target=run, name="hraft-client").start()
+        result: T = await _result_of(done)
+        return result
 
     async def send(
         self, method: str, url: str, headers: Mapping[str, str], body: bytes | None, timeout_seconds: float

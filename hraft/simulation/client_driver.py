@@ -6,7 +6,7 @@ import asyncio
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from httptools import HttpResponseParser
 
@@ -18,6 +18,7 @@ from hraft.client.driver import (
     IDLE_SECONDS,
     INCOMPLETE,
     BackgroundTask,
+    Disk,
     NotSent,
     ResponseLost,
     response_timeout,
@@ -28,6 +29,11 @@ from hraft.simulation.event_loop import EventLoop
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
+
+T = TypeVar("T")
+#: What the wall clock shows when a world begins.
+_EPOCH_SECONDS = 1_800_000_000
+_THREAD_SECONDS = 0.02
 
 
 class SimulatedClient(Client):
@@ -41,6 +47,20 @@ class SimulatedClient(Client):
         return None
 
 
+class _Disk:
+    """See `hraft.client.driver.Disk`. No real file is touched."""
+
+    def __init__(self, files: dict[str, bytes]) -> None:
+        self._files = files
+
+    def read(self, path: str) -> bytes | None:
+        return self._files.get(path)
+
+    def update(self, path: str, change: Callable[[bytes | None], bytes | None]) -> None:
+        if (content := change(self._files.get(path))) is not None:
+            self._files[path] = content
+
+
 class SimulatedDriver:
     """The I/O of one client; see `hraft.client.driver.Driver`. Several drivers can share an event loop."""
 
@@ -48,6 +68,7 @@ class SimulatedDriver:
 
     def __init__(self, servers: Servers, loop: EventLoop, name: str) -> None:
         self.name, self.loop = name, loop
+        self.disk: Disk = _Disk(servers.client_files)
         self._servers = servers
         self._chance = servers.world.stream(f"driver/{name}")
         self._tasks: dict[asyncio.Task[None], None] = {}
@@ -60,6 +81,9 @@ class SimulatedDriver:
     def seconds(self) -> float:
         return self.loop.time()
 
+    def wall_seconds(self) -> float:
+        return _EPOCH_SECONDS + self.seconds()
+
     def random(self) -> float:
         return self._chance.random()
 
@@ -71,6 +95,13 @@ class SimulatedDriver:
         running = self.loop.spawn(task())
         self._tasks[running] = None
         running.add_done_callback(self._tasks.pop)
+
+    async def in_thread(self, work: Callable[[], T]) -> T:
+        try:
+            await asyncio.sleep(_THREAD_SECONDS)
+        finally:
+            result = work()
+        return result
 
     async def send(
         self, method: str, url: str, headers: Mapping[str, str], body: bytes | None, timeout_seconds: float

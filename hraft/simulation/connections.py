@@ -78,6 +78,8 @@ class Servers(Observer):
         self.sites: dict[str, HttpSite] = {}
         #: The connections that a running node regards as open, oldest first.
         self.connections: dict[Connection, None] = {}
+        #: The files on the machine of the clients, by their paths.
+        self.client_files: dict[str, bytes] = {}
         self._options = options
         self.world.observers.append(self)
         for node in self.world.up():

@@ -22,7 +22,7 @@ class RecipeTests(ClientTestCase):
     def setUp(self) -> None:
         super().setUp()
         self.names: dict[str, Any] = {"__name__": "example"}
-        for example in EXAMPLES[2:]:  # The first ones are programs: see test_process_applications.py.
+        for example in EXAMPLES[3:]:  # The first ones are programs: see test_process_applications.py.
             exec(compile(example, str(PAGE), "exec"), self.names)
 
     def test_service_discovery(self) -> None:

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 from datetime import timedelta
+from pathlib import Path
 
 from hraft import AsyncioClient, BlockingClient, BlockingMirror, Mirror
 
@@ -15,14 +16,14 @@ class Settings:
 async def with_asyncio(client: AsyncioClient) -> int:
     await client.put("a", "1", ttl_seconds=timedelta(minutes=1))
     flags: Mirror = client.mirror("flags/")
-    async with flags, client.mirror("web/", model=Settings) as settings:
+    async with flags, client.mirror("web/", model=Settings, cache=Path("web.cache")) as settings:
         await settings.sync()
         _ = settings.value.typo  # type: ignore[attr-defined]
         return settings.value.page_size
 
 
 def with_threads(client: BlockingClient) -> bool:
-    flags: BlockingMirror = client.mirror("flags/")
-    with flags, client.mirror("web/", model=Settings) as settings, client.elect("a").observe() as leaders:
+    flags: BlockingMirror = client.mirror("flags/", cache=Path("flags.cache"))
+    with flags, client.mirror("web/", model=Settings, cache="web.cache") as settings, client.elect("a").observe() as leaders:
         _ = settings.value.typo, next(leaders)  # type: ignore[attr-defined]
         return settings.value.dark

@@ -1,6 +1,8 @@
 """A blocking mirror is current, whatever the program does."""
 
 import asyncio
+import os
+import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -12,6 +14,7 @@ import pytest
 from hraft import BlockingClient, Increment, InvalidSettings, Unavailable
 from hraft.client import blocking_driver
 from hraft.testing import NodeProcess
+from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.usefixtures("may_block")
 
@@ -183,3 +186,132 @@ def test_forks(node):
     command = [sys.executable, "-W", "ignore:This process:DeprecationWarning", "-c", FORKS, node.url]
     ended = subprocess.run(command, capture_output=True, text=True, check=False)
     assert (0, "") == (ended.returncode, ended.stderr)
+
+
+FORK_IN_AN_OUTAGE = """
+import os, sys
+from dataclasses import dataclass
+from queue import SimpleQueue
+from hraft import BlockingClient
+
+@dataclass
+class Settings:
+    number: int
+
+client, changes = BlockingClient(sys.argv[1], deadline_seconds=3600), SimpleQueue()
+client.put("outage/number", "1")
+plain = client.mirror("outage/", start_timeout_seconds=3600)
+with client.mirror("outage/", model=Settings, start_timeout_seconds=3600, on_change=changes.put) as typed:
+    plain.sync()
+    print("loaded", flush=True)
+    input()
+    if not os.fork():
+        type(plain._wrapped)._sync = type(typed._wrapped)._sync = None  # It would wait for a node.
+        print(plain["number"].text, typed.value.number, 0 < typed.age_seconds < 3600, flush=True)
+        print(changes.get().events[0].previous.text, typed.value.number, flush=True)
+        os._exit(0)
+    os.wait()
+"""
+
+
+def test_a_child_has_the_content_of_its_parent_in_an_outage_and_catches_up(node):
+    command = [sys.executable, "-W", "ignore", "-c", FORK_IN_AN_OUTAGE, node.url]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    with subprocess.Popen(command, start_new_session=True, **pipes) as program:
+        try:
+            assert "loaded\n" == program.stdout.readline()
+            node.kill()
+            print(file=program.stdin, flush=True)
+            assert "1 1 True\n" == program.stdout.readline()
+            node.start()
+            with BlockingClient(node.url) as client:
+                client.put("outage/number", "2")
+            assert "1 2\n" == program.stdout.readline()
+        finally:
+            os.killpg(program.pid, signal.SIGKILL)
+
+
+def test_the_first_read_does_not_wait_for_nodes_that_are_known_to_be_down(node, client, monkeypatch):
+    mirror = client.mirror("down/")
+    blocking_driver.run(mirror._wrapped._attempted.wait(60))
+    node.kill()
+    try:
+        wait_until(lambda: mirror._wrapped._is_cut_off(1), "the mirror misses its node")
+        monkeypatch.setattr(mirror._wrapped, "_sync", None)
+        assert {} == dict(mirror)
+    finally:
+        node.start()
+
+
+#: Each program prints the value of a key, and then changes it just before its end.
+CACHING_PROGRAMS = {
+    "blocking": """
+client = hraft.BlockingClient(url)
+mirror = client.mirror(prefix, cache=path)
+print(mirror["a"].text)
+if is_up:
+    client.put(prefix + "a", "last")
+    mirror.sync()
+""",
+    "asyncio": "import asyncio; asyncio.run(main(hraft.AsyncioClient(url)))",
+    "twisted": "from twisted.internet.task import react; react(lambda reactor: main(hraft.TwistedClient(url, reactor)))",
+}
+CACHING_START = """
+import sys, hraft
+url, prefix, path, is_up = sys.argv[1:]
+
+async def main(client):
+    async with client, client.mirror(prefix, cache=path) as mirror:
+        print(mirror["a"].text)
+        if is_up:
+            await client.put(prefix + "a", "last")
+            await mirror.sync()
+"""
+
+
+def test_each_client_leaves_its_last_change_for_a_start_without_nodes(node, client, tmp_path):
+    def output_of(name, is_up):
+        arguments = [node.url, f"{name}/", str(tmp_path / name), is_up]
+        command = [sys.executable, "-c", CACHING_START + CACHING_PROGRAMS[name], *arguments]
+        return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
+
+    for name in CACHING_PROGRAMS:
+        client.put(f"{name}/a", "first")
+        assert "first\n" == output_of(name, "yes")
+    node.kill()
+    try:
+        assert dict.fromkeys(CACHING_PROGRAMS, "last\n") == {name: output_of(name, "") for name in CACHING_PROGRAMS}
+    finally:
+        node.start()
+
+
+WRITERS = """
+import os, signal, sys
+from hraft.client import disk
+
+path, disk.PATIENCE_SECONDS, disk.fsync = sys.argv[1], 60, lambda descriptor: None
+reading, writing = os.pipe()
+
+def fork_and_die(old):
+    if os.fork():
+        os.kill(os.getpid(), signal.SIGKILL)
+    os.close(writing)
+    os.read(reading, 1)  # Until the end of the program, with all that it has inherited.
+    os._exit(0)
+
+if not os.fork():
+    disk.RealDisk().update(path, fork_and_die)
+os.wait()
+for _ in range(4):
+    if not os.fork():
+        for _ in range(100):
+            disk.RealDisk().update(path, lambda old: (old or b"") + b"x")
+        os._exit(0)
+for _ in range(4):
+    os.wait()
+"""
+
+
+def test_processes_write_a_cache_in_turn_also_after_one_has_forked_and_died_with_the_lock(tmp_path):
+    subprocess.run([sys.executable, "-c", WRITERS, str(tmp_path / "cache")], check=True)
+    assert b"x" * 400 == (tmp_path / "cache").read_bytes()

@@ -1,4 +1,4 @@
-"""The FastAPI and the Django application of docs/recipes.md, each with two real workers, through the troubles of a cluster."""
+"""The web applications of docs/recipes.md, each with two real workers, through the troubles of a cluster."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from urllib.error import HTTPError, URLError
 from urllib.request import urlopen
 
@@ -22,10 +22,10 @@ from tests.support.ports import free_ports
 from tests.support.processes import PATIENCE_SECONDS, ProcessCluster, wait_until
 from tests.support.requirements import needs_library
 
-pytestmark = [needs_library(name) for name in ("fastapi", "uvicorn", "django", "gunicorn")]
+pytestmark = [needs_library(name) for name in ("fastapi", "uvicorn", "django", "flask", "gunicorn")]
 
 PAGE = ROOT / "docs" / "recipes.md"
-FASTAPI, DJANGO = re.findall(r"```python\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)[:2]
+FASTAPI, DJANGO, FLASK = re.findall(r"```python\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)[:3]
 #: Each recipe gets a view of the other kind, and headers that tell the workers apart and have the age of their settings.
 FASTAPI += """
 import os
@@ -62,6 +62,14 @@ urlpatterns = [path("", index), path("other", other)]
 django.conf.settings.configure(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["*"], MIDDLEWARE=[f"{__name__}.tell"], SECRET_KEY="test")
 app = get_wsgi_application()
 """
+FLASK += """
+@app.after_request
+def tell(response):
+    response.headers.update({"Worker": os.getpid(), "Age-Seconds": settings.age_seconds})
+    return response
+
+app.get("/other")(index)
+"""
 VIEWS = ("/other", "/")
 WORKERS_COUNT = 2
 
@@ -77,16 +85,22 @@ class Application:
         #: The process ids of all workers that have responded.
         self.workers = set()
         endpoints = ",".join(f"http://{node.http_address}" for node in cluster.nodes)
+        folder = str(cluster.folder)
         words = [*(word.format(port=self.port) for word in command), "--workers", str(WORKERS_COUNT), f"{name}:app"]
         with self.log_path.open("wb") as log:
             self.process = subprocess.Popen(
                 [sys.executable, "-m", *words],
                 cwd=cluster.folder,
-                env={**cluster.environment, "HRAFT_ENDPOINTS": endpoints, "HOME": str(cluster.folder)},
+                env={**cluster.environment, "HRAFT_ENDPOINTS": endpoints, "HOME": folder, "CACHE_DIRECTORY": folder},
                 stdout=log,
                 stderr=log,
                 start_new_session=True,
             )
+
+    def kill(self) -> None:
+        with suppress(ProcessLookupError):
+            os.killpg(self.process.pid, signal.SIGKILL)
+        self.process.wait()
 
     def get(self, view: str):
         """Return the status, the body and the headers of a response; no status if the server does not listen."""
@@ -133,9 +147,7 @@ def applications(cluster: ProcessCluster) -> Iterator[list[Application]]:
     ]
     yield started
     for each in started:
-        with suppress(ProcessLookupError):
-            os.killpg(each.process.pid, signal.SIGKILL)
-        each.process.wait()
+        each.kill()
 
 
 def hraft(cluster: ProcessCluster, *words: str) -> None:
@@ -189,3 +201,34 @@ def test_typed_settings_in_real_workers(cluster: ProcessCluster, applications: l
         assert WORKERS_COUNT == len(each.workers), log
         assert "Traceback" not in log
         assert "s3cret" not in log
+
+
+@pytest.mark.parametrize("options", [(), ("--preload",)], ids=["loaded in each worker", "preloaded"])
+def test_flask_answers_each_request_while_workers_and_gunicorn_restart_in_an_outage(cluster: ProcessCluster, options) -> None:
+    @contextmanager
+    def flask() -> Iterator[Application]:
+        words = ("gunicorn", "--bind", "127.0.0.1:{port}", "--max-requests", "20", *options)
+        application = Application(cluster, "with_flask", FLASK, *words)
+        try:
+            wait_until(lambda: application.get("/")[0], "gunicorn responds")
+            yield application
+        finally:
+            application.kill()
+
+    def assert_answers(application: Application) -> None:
+        responses = [application.get("/") for _ in range(45)]
+        assert [(200, {"page_size": 30, "dark": False})] * 45 == [response[:2] for response in responses]
+        assert len({headers["Worker"] for _, _, headers in responses}) > WORKERS_COUNT
+
+    [node] = cluster.start(1)
+    cluster.write("web/page_size", "30")
+    with flask() as application:
+        wait_until((cluster.folder / "web.cache").exists, "the cache is written")
+        node.kill()
+        assert_answers(application)
+    with flask() as application:
+        assert_answers(application)
+        assert "begins with the cache" in application.log_path.read_text()
+        node.start().wait_until_started()
+        cluster.write("web/page_size", "40")
+        application.wait_for(40, False)

@@ -110,6 +110,20 @@ def test_a_mirror_follows_across_the_crash_of_all_nodes(simulated):
     assert ["colour"] == simulated.run(main())
 
 
+def test_a_mirror_begins_with_a_simulated_cache_while_all_nodes_are_down(simulated, tmp_path):
+    async def read():
+        async with simulated.client().mirror("", cache=tmp_path / "cache") as mirror:
+            return list(mirror), round(mirror.age_seconds)
+
+    simulated.run(simulated.client().put("colour", "blue"))
+    simulated.run(read())
+    for node in simulated.node_ids:
+        simulated.crash(node, power=False)
+    simulated.run(asyncio.sleep(100))
+    assert (["colour"], 100) == simulated.run(read())
+    assert [] == list(tmp_path.iterdir())
+
+
 def test_a_client_ignores_the_environment(simulated, monkeypatch):
     monkeypatch.setenv("HRAFT_TOKEN", "not a token")
     monkeypatch.setenv("HRAFT_ENDPOINTS", "not an address")
