@@ -13,7 +13,7 @@ from traceback import extract_tb
 from typing import Any
 
 from hraft.cli.key_files.entries import Warn
-from hraft.cli.key_files.nested import String
+from hraft.cli.key_files.nested import NonString, String
 from hraft.cli.printing import Printing, complain
 from hraft.client.settings import SettingsReader
 from hraft.errors import printable
@@ -76,8 +76,9 @@ class ModelCheck:
         """
         values = {_text(key[len(self._prefix) :]): value for key, value in {**kept, **of_file}.items()}
         strings = {name for name, value in values.items() if isinstance(value, String)}
+        non_strings = {name for name, value in values.items() if isinstance(value, NonString)}
         with redirect_stdout(sys.stderr):
-            findings = self._reader.check({name: bytes(value) for name, value in values.items()}, strings)
+            findings = self._reader.check({name: bytes(value) for name, value in values.items()}, strings, non_strings)
         for key, doubt in findings.doubts.items():
             self._warn(f"{key!r}: {doubt}")
         temporary, stored = set(map(_text, expiring)), set(map(_text, kept))

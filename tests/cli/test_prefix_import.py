@@ -154,6 +154,24 @@ def test_a_doubt_is_one_warning(node):
     assert 0 == result.exit_code
 
 
+@pytest.mark.parametrize(
+    ("value", "code", "message"),
+    [
+        (None, 2, "hraft: 'p/name': its field does not allow None"),
+        (["a"], 0, "hraft: warning: 'p/name': it is not a string in the file"),
+        (False, 0, "hraft: warning: 'p/name': it is not a string in the file"),
+    ],
+)
+def test_another_type_does_not_become_text_in_silence(node, value, code, message):
+    result, _ = node.imports({"name": value}, *MODEL)
+    assert result.stderr.startswith(message)
+    assert code == result.exit_code
+
+
+def test_the_string_null_is_text(node):
+    assert "" == node.imports({"name": "null"}, *MODEL)[0].stderr
+
+
 def test_a_prefix_without_its_slash_gets_a_warning(node):
     assert "did you mean --prefix p/?" in node.imports({"name": "a"}, *MODEL, "--prefix", "p")[0].stderr
 

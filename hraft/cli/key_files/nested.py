@@ -25,6 +25,10 @@ class String(bytes):
     """A value that is a string in its file, and not the text of a number, a list or null."""
 
 
+class NonString(bytes):
+    """The JSON text of a value that is a number, a truth value, a list, an object or null in its file."""
+
+
 def read_json(text: str, warn: Warn) -> Iterator[Entry]:
     """Read an object with keys and their values, or the output of Consul or etcd. Raises ValueError."""
     raw = msgspec.Raw  # Numbers stay as they are written: 1.10 can be a version.
@@ -84,7 +88,7 @@ def _flattened(key: str, value: Any, warn: Warn) -> Iterator[Entry]:
         if isinstance(value, dict | list):
             value = _finite(value, cache(lambda: warn(f"JSON has no inf and nan, so {quoted(key)} has them as strings")))
         value = String(value.encode()) if isinstance(value, str) else value
-        yield key.encode(), value if isinstance(value, bytes) else msgspec.json.encode(value), ""
+        yield key.encode(), value if isinstance(value, bytes) else NonString(msgspec.json.encode(value)), ""
     except UnicodeEncodeError as error:
         raise ValueError(f"the key {quoted(key)} or its value has half of a surrogate pair, which is not text") from error
 

@@ -89,6 +89,8 @@ class Document:
         #: Keys that were read as text although they look like another allowed type, and the other way round.
         self.kept_as_text: set[str] = set()
         self.not_kept_as_text: set[str] = set()
+        #: Keys that were read as text because their field takes nothing else.
+        self.only_text: set[str] = set()
         #: Keys whose meaning depends on a choice among models and mappings that the keys do not decide.
         self.undecided: set[str] = set()
         #: Keys that are needed because a default cannot provide their value again.
@@ -122,6 +124,8 @@ class Document:
 
     def _note(self, spelling: Spelling, key: str, own: bytes, found: object) -> None:
         self.used.add(key)
+        if isinstance(found, str) and spelling.is_only_text:
+            self.only_text.add(key)
         if isinstance(found, str) and spelling.may_be_other(found):
             self.kept_as_text.add(key)
         elif spelling.may_be_text(own, found):

@@ -17,6 +17,7 @@ Model = TypeVar("Model")
 
 #: How similar the name of a key must be to that of a field for a warning of a mirror, and for a suggestion.
 _MISTAKE_RATIO, _SUGGESTION_RATIO = 0.8, 0.6
+_IS_NULL = "its field does not allow None; write a string, or leave the key out"
 _IS_NEEDED = "it is missing, and a validator has changed the value that the default of its model was given; set this key, too"
 
 
@@ -56,9 +57,11 @@ class SettingsReader(Generic[Model]):
         self._ignored = ignored
         return self._error(wrong[0], values, changed) if wrong else instance
 
-    def check(self, values: Values, strings: Collection[str] = ()) -> Findings:
-        """Return all that is wrong with these keys. `strings` are those that were strings in a file that has other types, too."""
+    def check(self, values: Values, strings: Collection[str] = (), non_strings: Collection[str] = ()) -> Findings:
+        """Return all that is wrong with these keys. `strings` and `non_strings` say what they were in a file that has types."""
         document, _, wrong = self._convert(values)
+        became_text = sorted(document.only_text.intersection(non_strings))
+        wrong += [Mismatch((name,), _IS_NULL) for name in became_text if values[name] == b"null"]
         errors: dict[tuple[str, ...], InvalidSettings] = {}
         for mismatch in wrong:
             error = self._error(mismatch, values, values)
@@ -68,6 +71,7 @@ class SettingsReader(Generic[Model]):
             nearest = _most_similar(name, names, _SUGGESTION_RATIO)
             unknown[f"{key}/{name}"] = nearest and f"{key}/{nearest}"
         doubts = {
+            **{name: "it is not a string in the file, but is read as text" for name in became_text if values[name] != b"null"},
             **dict.fromkeys(document.undecided, "the model allows several ways to read it; store its table as JSON in one key"),
             **dict.fromkeys(
                 document.not_kept_as_text.intersection(strings), "it is a string in the file, but is not read as one"
