@@ -65,6 +65,10 @@ class Routes:
         """Return what happens to bytes that are sent now, by the node or by the client."""
         return Fate.ARRIVE
 
+    def proxy_response(self, connection: Connection) -> bytes | None:
+        """Return the response of a proxy that does not pass on the request that is sent now."""
+        return None
+
 
 class Servers(Observer):
     """The HTTP servers of all nodes of a world, also of those that start later, and the connections to them.
@@ -159,8 +163,11 @@ class Connection:
         servers.connections[self] = None
 
     def send(self, data: bytes) -> None:
-        """Send bytes from the client."""
-        self._carry(self._to_node, data)
+        """Send one request from the client."""
+        if (response := self._servers.routes.proxy_response(self)) is not None:
+            self._to_client.send(response)
+        else:
+            self._carry(self._to_node, data)
 
     def close(self) -> None:
         """Close the end of the client."""

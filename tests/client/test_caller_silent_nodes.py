@@ -74,6 +74,21 @@ def test_a_write_is_repeated_with_its_key_only() -> None:
     assert 4 == outcome_of(cluster, without.put("a", "3"), 1).version, "the next write goes to another node at once"
 
 
+def test_idle_connections_are_closed_between_a_timeout_and_the_next_attempt(monkeypatch) -> None:
+    cluster = FakeCluster()
+    client = client_of(cluster)
+    outcome_of(cluster, client.get("a"), 1)
+    cluster.leader = 1
+    cluster.stopped.add(cluster.nodes[0])
+    cluster.received.clear()
+    requests_counts = []
+    monkeypatch.setattr(client._caller.driver, "close_idle_connections", lambda: requests_counts.append(len(cluster.received)))
+
+    outcome_of(cluster, client.get("a"), 5)
+
+    assert requests_counts == [1]
+
+
 def test_a_silent_node_comes_last_in_each_round() -> None:
     cluster = FakeCluster()
     client = client_of(cluster)

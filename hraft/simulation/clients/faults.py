@@ -11,10 +11,12 @@ cut              no packet gets through between one program and one node
 stale_names      each name leads to the next node
 refusing_proxy   the proxy before a living node closes and refuses connections
 silent_proxy     it ignores them
+failing_proxy    it responds with 502 or 503 at once
 forget           all connections die without notice
 lossy            some requests and responses are lost with their connections
 lost_responses   most responses are, but requests arrive
 slow             each packet takes up to a second
+busy             each response takes 0.8 s
 overload         each response takes seconds
 freeze           a program is stopped
 """
@@ -81,7 +83,7 @@ class Faults:
                 return self._active((self._random.choice(("read_only", "removed")), program), *[world.reload_users] * 2)
             case "cut":
                 return self._active((kind, program, node.node_id))
-            case "refusing_proxy" | "silent_proxy":
+            case "refusing_proxy" | "silent_proxy" | "failing_proxy":
                 return self._active((kind, node.node_id), lambda: self._end_connections(kind == "silent_proxy", node.node_id))
             case "forget":
                 return self._active((kind,), lambda: self._end_connections(True))

@@ -15,11 +15,17 @@ JOBS_SECONDS = 50.0
 FAULT_KINDS = (
     *("kill", "power", "pause", "partition", "restore", "full_store", "rights", "old_release"),
     *("cut", "stale_names", "refusing_proxy", "silent_proxy", "forget", "lossy", "lost_responses", "slow", "overload", "freeze"),
+    *("failing_proxy", "busy"),
 )
 #: Faults that leave a way to the cluster, which the client has to find. They are twice as common, and mostly last long.
-_DETOURS = ("stale_names", "refusing_proxy", "silent_proxy", "forget")
-#: Faults that matter most together: the first leaves an outcome unknown, and the second refuses the retry.
-_PAIRS = (("lost_responses", "old_release"), ("lost_responses", "rights"), ("lost_responses", "full_store"))
+_DETOURS = ("stale_names", "refusing_proxy", "silent_proxy", "failing_proxy", "forget", "busy")
+#: Faults that matter most together.
+_PAIRS = (
+    # The first leaves an outcome unknown, and the second refuses the retry.
+    *(("lost_responses", "old_release"), ("lost_responses", "rights"), ("lost_responses", "full_store")),
+    # The only quick responses are errors.
+    ("failing_proxy", "busy"),
+)
 JOB_KINDS = (
     "count",
     "flood",
@@ -27,6 +33,7 @@ JOB_KINDS = (
     "lease",
     "lock",
     "semaphore",
+    "wide_semaphore",
     "elect",
     "once",
     "watch",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
@@ -11,10 +11,11 @@ from hraft.client.credentials import Credentials
 from hraft.client.driver import NotSent, ResponseLost
 from hraft.client.errors import OutcomeUnknown, Unavailable
 from hraft.client.leases import Lease
+from hraft.client.locks import Lock
 from hraft.client.messages import Request, Response
 from hraft.simulation.client_driver import SimulatedClient, SimulatedDriver
 from hraft.simulation.clients.calm import Calm
-from hraft.simulation.clients.progress import Call, Progress
+from hraft.simulation.clients.progress import Call, Progress, Waiter
 from hraft.simulation.clients.routes import BALANCER
 from hraft.simulation.clients.truth import Write
 from hraft.simulation.clients.world import ClientWorld
@@ -35,8 +36,8 @@ class Program:
         self._is_idempotent = chance.random() < 0.9
         hosts = {"all": list(world.nodes), "one": [chance.choice(list(world.nodes))]}.get(world.plan.way, [BALANCER])
         self.loop = EventLoop(world.clock, world.report_error)
-        self.progress = Progress(world, name, Calm(world, name, hosts))
         self._driver = _Driver(world, self.loop, name)
+        self.progress = Progress(world, name, Calm(world, name, hosts, self._driver.waits_in_vain))
         self.client = SimulatedClient(
             self._driver,
             [f"{host}:11000" for host in hosts],
@@ -63,13 +64,31 @@ class Program:
                 yield write
         except (Unavailable, OutcomeUnknown) as error:
             if self._is_idempotent:  # It may have waited for its session, without any request.
-                self.progress.call_failed(f"write {write.number}", began_at_seconds, self._deadline_seconds, error)
+                self.progress.call_failed(f"write {write.number}", began_at_seconds, self._deadline_seconds, error, False)
             raise
         has, leader = self.world.active.has, self.world.leader()
         if leader is not None and self.world.plan.way == "all":
-            is_dead = has("refusing_proxy", leader.node_id) or has("silent_proxy", leader.node_id)
+            is_dead = self.world.routes.has_dead_proxy(leader.node_id)
             self.world.marks["a write got past a dead proxy before the leader"] += is_dead
             self.world.marks["a write got through with stale names"] += has("stale_names")
+
+    @contextmanager
+    def wanting(self, name: str, lock: Callable[[], Lock]) -> Iterator[None]:
+        """Judge each wait for a lock in the block. `lock` returns it, because an election makes a new one for each campaign."""
+
+        def has_turn() -> bool:
+            wanted = lock()
+            if wanted._entry is None or wanted._fence is not None:
+                return False
+            holders = self.world.history.queue(wanted._prefix)[: wanted._limit]
+            return wanted._entry.lease.id in [record.lease for record in holders]
+
+        waiter = Waiter(f"the lock {name!r}", self.now_seconds, has_turn)
+        self.progress.waiters.append(waiter)
+        try:
+            yield
+        finally:
+            self.progress.waiters.remove(waiter)
 
     def hold(self, lease: Lease, began_at_seconds: float, lock: str = "", limit: int = 1) -> None:
         """Judge a lease that the client renews, and the lock that it holds with it."""
@@ -93,7 +112,7 @@ class Program:
             response = await self._call(request, deadline, **options)
         except (Unavailable, OutcomeUnknown) as error:
             # A lost response ends a write without a session, and a slow request has time for only two attempts.
-            if request.is_repeatable and not request.is_slow:
+            if (request.is_repeatable or isinstance(error, Unavailable)) and not request.is_slow:
                 self.progress.call_failed(call.what, call.began_at_seconds, given_seconds, error)
             raise
         finally:
@@ -102,6 +121,8 @@ class Program:
             self.progress.call_ended(call)
         if request.is_write and call.has_lost_response:
             self.world.marks[f"the retry of a write {'has succeeded' if response.status < 300 else 'was refused'}"] += 1
+        is_busy = self.world.active.has("busy")
+        self.world.marks["a call got past a failing proxy to a busy node"] += call.has_met_failing_proxy and is_busy
         return response
 
 
@@ -117,6 +138,11 @@ class _Driver(SimulatedDriver):
     def tell(self, text: str) -> None:
         self._world.tell(text)
 
+    def waits_in_vain(self) -> bool:
+        """Return whether a response that has not ended has a connection that has died without notice."""
+        connections = (stream._connection for stream in self._streams)
+        return any(each.is_forgotten or each not in self._world.servers.connections for each in connections)
+
     async def send(self, method: str, url: str, headers: Mapping[str, str], body: bytes | None, timeout_seconds: float) -> Any:
         """Send a request, and note what became of it."""
         call = self.calls.get(asyncio.current_task())
@@ -131,5 +157,8 @@ class _Driver(SimulatedDriver):
         except ResponseLost:
             call.has_lost_response = True
             raise
+        if stream.headers.get("server") == "proxy":
+            call.requests_count -= 1
+            call.has_met_failing_proxy = True
         self._world.marks["a write was redirected"] += stream.status == 307
         return stream

@@ -1,9 +1,11 @@
-"""The checks of progress: while the cluster works for a client, its calls succeed, its locks are kept, and its copies follow."""
+"""The checks of progress: while the cluster works for a client, its calls succeed, it gets and keeps locks, and copies follow."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
+from hraft.client.errors import Unavailable
 from hraft.simulation.clients.calm import Calm
 from hraft.simulation.clients.world import ClientWorld
 from hraft.simulation.trace import Violation
@@ -17,18 +19,21 @@ LONG_DEADLINE_SECONDS = 30.0
 CALL_SECONDS = 20.0
 #: A call sends no more requests than this to nodes that are only slow: five with growing timeouts, and two redirects.
 REQUESTS_COUNT = 7
-#: No watch and no mirror lacks a change after so much calm.
+#: No watch and no mirror lacks a change after so much calm, and nobody waits for a lock that is free.
 CATCH_UP_SECONDS = 45.0
+#: The same for a waiter while nothing is silent. Holders leave within seconds, which would hide a lost wake-up.
+WAKE_UP_SECONDS = 2.0
 
 
 @dataclass(eq=False, slots=True)
 class Call:
-    """A call in progress. `requests_count` counts its attempts that got a connection."""
+    """A call in progress. `requests_count` counts its attempts that may have reached a node."""
 
     what: str
     began_at_seconds: float
     requests_count: int = 0
     has_lost_response: bool = False
+    has_met_failing_proxy: bool = False
 
 
 @dataclass(eq=False, slots=True)
@@ -39,12 +44,23 @@ class Copy:
     position: int
 
 
+@dataclass(eq=False, slots=True)
+class Waiter:
+    """A task that wants a lock. `has_turn` returns whether it still waits although the store admits its key as a holder."""
+
+    what: str
+    began_at_seconds: float
+    has_turn: Callable[[], bool]
+    turn_since_seconds: float | None = None
+
+
 class Progress:
     """Judges one client. Call `observe` several times a second."""
 
     def __init__(self, world: ClientWorld, name: str, calm: Calm) -> None:
         self.calls: list[Call] = []
         self.copies: list[Copy] = []
+        self.waiters: list[Waiter] = []
         #: When each job has succeeded that is not marked yet.
         self.unmarked_since_seconds: list[float] = []
         self._world = world
@@ -65,17 +81,41 @@ class Progress:
             lacking = self._world.history.states[copy.position + 1]
             if calm.plain.longest_seconds(lacking.at_seconds, now) > CATCH_UP_SECONDS:
                 self._broken("a copy catches up in a calm", f"{copy.what} lacks revision {lacking.revision}")
+        for waiter in self.waiters:
+            self._observe_waiter(waiter)
+
+    def _observe_waiter(self, waiter: Waiter) -> None:
+        calm, now = self._calm, self._world.clock.now
+        if not waiter.has_turn():
+            waiter.turn_since_seconds = None
+        elif (since_seconds := waiter.turn_since_seconds) is None:
+            waiter.turn_since_seconds = now
+        elif (
+            calm.prompt.longest_seconds(since_seconds, now) > WAKE_UP_SECONDS
+            or calm.plain.longest_seconds(since_seconds, now) > CATCH_UP_SECONDS
+        ):
+            self._broken("a waiter gets a free lock in a calm", f"{waiter.what} is free since {since_seconds:.3f}")
 
     def lagging(self) -> list[Copy]:
         """Return the copies that do not show the present state."""
         states = self._world.history.states
         return [copy for copy in self.copies if states[copy.position].records != states[-1].records]
 
-    def call_failed(self, what: str, began_at_seconds: float, given_seconds: float, error: Exception) -> None:
-        """A call has ended with Unavailable or OutcomeUnknown. `given_seconds` was its time until the deadline."""
-        spans = self._calm.or_overloaded if given_seconds >= LONG_DEADLINE_SECONDS - 0.1 else self._calm.plain
-        calm_seconds = self._calm.seconds_since(began_at_seconds, spans)
-        if given_seconds > SHORT_DEADLINE_SECONDS and calm_seconds >= CALM_SHARE * given_seconds:
+    def call_failed(
+        self, what: str, began_at_seconds: float, given_seconds: float, error: Exception, is_single: bool = True
+    ) -> None:
+        """A call has ended with Unavailable or OutcomeUnknown. `given_seconds` was its time until the deadline.
+
+        Without `is_single`, that time may have had to suffice for several calls, such as one that opens a session.
+        """
+        calm = self._calm
+        spans = calm.or_overloaded if given_seconds >= LONG_DEADLINE_SECONDS - 0.1 else calm.plain
+        calm_seconds = calm.seconds_since(began_at_seconds, spans)
+        if is_single:
+            calm_seconds = max(calm_seconds, calm.seconds_since(began_at_seconds, calm.prompt_or_busy))
+        # A call that gives up early has had no time for a long calm.
+        is_all_calm = is_single and isinstance(error, Unavailable) and calm.plain.is_unbroken_since(began_at_seconds)
+        if given_seconds > SHORT_DEADLINE_SECONDS and (is_all_calm or calm_seconds >= CALM_SHARE * given_seconds):
             self._broken("a call succeeds in a calm", f"{what} since {began_at_seconds:.3f}: {error!r}")
 
     def call_ended(self, call: Call) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from random import Random
 from typing import cast
 
@@ -11,12 +11,16 @@ from hraft.client.errors import ClientError
 from hraft.client.once import JobRun
 from hraft.client.transactions import Fence, Put
 from hraft.simulation.clients.jobs import cancelled_after, tolerating
+from hraft.simulation.clients.plan import JOBS_SECONDS
 from hraft.simulation.clients.program import Program
 from hraft.simulation.clients.truth import CANDIDATES, GUARDED, VALUES
 from hraft.simulation.trace import Violation
 
 _PERIOD_SECONDS = 10
 _PATIENCES_SECONDS = (None, None, None, 0.02, 4.0)
+#: With a limit above four, a client joins a queue in another way.
+_WIDE_LIMIT = 5
+_WIDE_TASKS_COUNT = 8
 
 
 class _JobFailed(Exception):
@@ -35,18 +39,22 @@ async def lease(program: Program, random: Random) -> None:
             await asyncio.sleep(random.uniform(0, 20))
 
 
-async def lock(program: Program, random: Random, name: str = "lock", limit: int = 1) -> None:
+async def lock(
+    program: Program, random: Random, name: str = "lock", limit: int = 1, timeouts_seconds: Sequence[float | None] = (None, 0, 5)
+) -> None:
     """Hold a lock for a while, and write under it."""
-    began_at_seconds, timeout_seconds = program.now_seconds, random.choice((None, 0, 5))
+    began_at_seconds, timeout_seconds = program.now_seconds, random.choice(timeouts_seconds)
     wanted = program.client.lock(
         name, ttl_seconds=program.ttl_seconds, limit=limit, timeout_seconds=timeout_seconds, raise_if_lost=random.random() < 0.3
     )
     if random.random() < 0.2:
         await wanted.holder()
-    with cancelled_after(program, random.choice(_PATIENCES_SECONDS)):
+    with cancelled_after(program, random.choice(_PATIENCES_SECONDS)), program.wanting(name, lambda: wanted):
         async with wanted as fence:
             program.hold(wanted.lease, began_at_seconds, name, limit)
-            program.world.marks["a semaphore had all its holders"] += 1 < limit <= len(program.world.history.queue(_queue(name)))
+            queued_count = len(program.world.history.queue(_queue(name)))
+            program.world.marks["a semaphore had all its holders"] += 1 < limit <= queued_count
+            program.world.marks["a wide semaphore had several waiters"] += limit == _WIDE_LIMIT and queued_count >= limit + 2
             for _ in range(random.randint(1, 4)):
                 with program.write() as write:
                     write.holds = _is_holder(program, _queue(name), fence, limit, began_at_seconds)
@@ -57,6 +65,19 @@ async def lock(program: Program, random: Random, name: str = "lock", limit: int 
 async def semaphore(program: Program, random: Random) -> None:
     """Hold a lock for two."""
     await lock(program, random, "semaphore", limit=2)
+
+
+async def wide_semaphore(program: Program, random: Random) -> None:
+    """Hold a lock for five, in more tasks than that. It is done once, because it takes many requests."""
+
+    async def take_part() -> None:
+        await asyncio.sleep(random.uniform(0, 1))
+        with tolerating(program):
+            await lock(program, random, "wide", _WIDE_LIMIT, (None, None, 5))
+
+    await asyncio.sleep(random.choice((0, random.uniform(0, 25))))
+    await asyncio.gather(*(take_part() for _ in range(_WIDE_TASKS_COUNT)))
+    await asyncio.sleep(JOBS_SECONDS)
 
 
 def _queue(name: str) -> bytes:
@@ -78,7 +99,7 @@ async def elect(program: Program, random: Random) -> None:
     """Lead for a while."""
     election, began_at_seconds = program.client.elect("election", ttl_seconds=program.ttl_seconds), program.now_seconds
     try:
-        with cancelled_after(program, random.choice(_PATIENCES_SECONDS)):
+        with cancelled_after(program, random.choice(_PATIENCES_SECONDS)), program.wanting("election", lambda: election._lock):
             fence = await election.campaign(program.name, random.choice((None, 0, 5)))
             program.hold(election._lock.lease, began_at_seconds, "election")
             await election.proclaim(f"{program.name} is ready")
@@ -130,24 +151,25 @@ async def _run_job(program: Program, random: Random, period: int) -> None:
             world.report(Violation(rule, f"{program.name}: period {period}{detail}"))
 
     try:
-        async with run as is_mine:
-            if not is_mine:
-                world.marks["a job was done already"] += 1
-                if not successes:
-                    broken("a job is only skipped if it has succeeded")
-                return
-            held = run._lock.lease
-            program.hold(held, began_at_seconds, name)
-            # A mark that is under way has the fence of an earlier holder, so none can arrive after this one has got the lock.
-            if held.is_held and is_marked():
-                broken("a job that is marked does not run again")
-            await asyncio.sleep(random.uniform(0, 6))
-            if random.random() < 0.1:
-                raise _JobFailed
-            world.tell(f"{program.name}: the job of period {period} has succeeded")
-            world.marks["a job has ended while the store was full"] += world.active.has("full_store")
-            successes.append(ended_at_seconds := program.now_seconds)
-            program.progress.unmarked_since_seconds.append(ended_at_seconds)
+        with program.wanting(name, lambda: run._lock):
+            async with run as is_mine:
+                if not is_mine:
+                    world.marks["a job was done already"] += 1
+                    if not successes:
+                        broken("a job is only skipped if it has succeeded")
+                    return
+                held = run._lock.lease
+                program.hold(held, began_at_seconds, name)
+                # A mark that is under way has the fence of an earlier holder, so none can arrive while this one holds.
+                if held.is_held and is_marked():
+                    broken("a job that is marked does not run again")
+                await asyncio.sleep(random.uniform(0, 6))
+                if random.random() < 0.1:
+                    raise _JobFailed
+                world.tell(f"{program.name}: the job of period {period} has succeeded")
+                world.marks["a job has ended while the store was full"] += world.active.has("full_store")
+                successes.append(ended_at_seconds := program.now_seconds)
+                program.progress.unmarked_since_seconds.append(ended_at_seconds)
         if not is_marked():
             broken("a job whose block ends without an error is marked")
     except ClientError as error:

@@ -11,6 +11,7 @@ from hraft.simulation.node import SimulatedNode
 from hraft.simulation.world import World
 
 BALANCER = "balancer"
+_PROXY_RESPONSE = b"HTTP/1.1 %s\r\nServer: proxy\r\nContent-Type: text/html\r\nContent-Length: 6\r\n\r\n<html>"
 
 
 class ActiveFaults:
@@ -21,6 +22,10 @@ class ActiveFaults:
 
     def has(self, *fault: str) -> bool:
         return self._counts.get(fault, 0) > 0
+
+    def has_any(self, *kinds: str) -> bool:
+        """Return whether a fault of one of these kinds goes on, whatever it affects."""
+        return any(count > 0 and fault[0] in kinds for fault, count in self._counts.items())
 
     def add(self, *fault: str) -> None:
         self._counts[fault] += 1
@@ -43,8 +48,11 @@ class FaultyRoutes(Routes):
         usable = self._usable(client)
         if host == BALANCER:
             return bool(usable)
-        is_dead = self._active.has("refusing_proxy", host) or self._active.has("silent_proxy", host)
-        return not is_dead and self._named(host) in usable
+        return not self.has_dead_proxy(host) and self._named(host) in usable
+
+    def has_dead_proxy(self, host: str) -> bool:
+        """Return whether the proxy with this name passes no request on."""
+        return any(self._active.has(kind, host) for kind in ("refusing_proxy", "silent_proxy", "failing_proxy"))
 
     def resolve(self, client: str, host: str) -> SimulatedNode | None:
         """The balancer prefers healthy nodes. A name leads to the proxy of its node, or while it is stale, of the next one."""
@@ -61,7 +69,9 @@ class FaultyRoutes(Routes):
         return self.random.uniform(0.0002, 0.8 if self._active.has("slow") else 0.003)
 
     def work_seconds(self, node: SimulatedNode) -> float:
-        return self.random.uniform(1.0, 3.0) if self._active.has("overload") else 0.0
+        if self._active.has("overload"):
+            return self.random.uniform(1.0, 3.0)
+        return self.random.uniform(0.75, 0.85) if self._active.has("busy") else 0.0
 
     def is_cut(self, client: str, node: SimulatedNode) -> bool:
         return self._active.has("cut", client, node.node_id) or self._active.has("power", node.node_id)
@@ -77,6 +87,11 @@ class FaultyRoutes(Routes):
         if loss_chance and self.random.random() < loss_chance:
             return self.random.choice((Fate.RESET, Fate.FORGET))
         return Fate.ARRIVE
+
+    def proxy_response(self, connection: Connection) -> bytes | None:
+        if not self._active.has("failing_proxy", connection.host):
+            return None
+        return _PROXY_RESPONSE % self.random.choice((b"502 Bad Gateway", b"503 Service Unavailable"))
 
     def _usable(self, client: str) -> list[SimulatedNode]:
         return [node for node in self._serving() if not self.is_cut(client, node)]

@@ -30,12 +30,13 @@ _JOBS: dict[str, Callable[[Program, Random], Awaitable[None]]] = {
     "lease": recipe_jobs.lease,
     "lock": recipe_jobs.lock,
     "semaphore": recipe_jobs.semaphore,
+    "wide_semaphore": recipe_jobs.wide_semaphore,
     "elect": recipe_jobs.elect,
     "observe": recipe_jobs.observe,
     "once": recipe_jobs.once,
 }
 _OBSERVATION_INTERVAL_SECONDS = 0.2
-#: A world goes on while a copy lags or a call waits, for long enough to judge them after the last fault.
+#: A world goes on while a copy lags, a call waits or a free lock is not taken, for long enough to judge them.
 _LONGEST_SECONDS = JOBS_SECONDS + CALL_SECONDS + CATCH_UP_SECONDS + 10
 _STORY_LINES_COUNT = 200
 
@@ -85,7 +86,9 @@ def _play(world: ClientWorld, loops: ExitStack) -> None:
 
 
 def _is_waiting(program: Program) -> bool:
-    return bool(program.progress.calls or program.progress.unmarked_since_seconds or program.progress.lagging())
+    progress = program.progress
+    has_turn = any(waiter.turn_since_seconds is not None for waiter in progress.waiters)
+    return bool(progress.calls or progress.unmarked_since_seconds or progress.lagging() or has_turn)
 
 
 async def _repeat(program: Program, kind: str) -> None:

@@ -42,6 +42,22 @@ CLIENTS = (
         "",
     ),
     bug(
+        "C20f",
+        "a quick error of one endpoint keeps the timeouts short for the others",
+        "client/caller",
+        "        if verdict is not Verdict.REDIRECT:\n",
+        "        if verdict is not Verdict.REDIRECT:\n"
+        "            self._timeouts_count = min(self._timeouts_count, self._rounds_count // 3)\n",
+    ),
+    bug(
+        "C20g",
+        "a write without a session gives up at the first endpoint that refuses the connection",
+        "client/caller",
+        "        if not error.has_timed_out:\n",
+        "        if not self._request.is_repeatable:\n            raise self._deadline_error()\n"
+        "        if not error.has_timed_out:\n",
+    ),
+    bug(
         "C21",
         "the mark of a finished job is tried once",
         "client/once",
@@ -54,5 +70,33 @@ CLIENTS = (
         "client/outcomes",
         "    if response.status < 300:\n",
         "    if response.status < 500:\n",
+    ),
+    bug(
+        "C23a",
+        "a waiter misses a departure between its read of the queue and its watch",
+        "client/lock_queue",
+        "watch(first, since=self._revision)",
+        "watch(first)",
+    ),
+    bug(
+        "C23b",
+        "a waiter for a semaphore only watches the key directly ahead",
+        "client/lock_queue",
+        "min(self._ahead), max(self._ahead)",
+        "max(self._ahead), max(self._ahead)",
+    ),
+    bug(
+        "C23c",
+        "a waiter for a semaphore with a high limit counts its own key as ahead",
+        "client/lock_queue",
+        "last = [pair for pair in queue if pair.create_revision < fence.revision]",
+        "last = queue",
+    ),
+    bug(
+        "C23d",
+        "a semaphore with a high limit only counts the keys that its join has returned",
+        "client/lock_queue",
+        "        if oldest.count == len(oldest.pairs):\n",
+        "        if oldest.count == len(oldest.pairs) or not is_narrow:\n",
     ),
 )

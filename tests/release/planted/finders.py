@@ -46,12 +46,17 @@ TESTS = {
     ),
     "http": ("web/test_guard.py", "web/test_guard_hosts.py", "http", "slow/edges/test_http1.py"),
     "client": (
-        "client/test_credentials.py",
-        "client/test_caller_silent_nodes.py",
-        "client/test_endpoints.py",
         "client/test_outcomes.py",
+        "client/test_caller_silent_nodes.py",
         "client/test_once.py",
+        "client/test_lock_queue.py",
+        "client/test_endpoints.py",
+        "client/test_caller_members.py",
+        "client/test_caller_strangers.py",
+        "client/test_sessions.py",
+        "client/test_locks.py",
         "client/test_locks_foreign_keys.py",
+        "client/test_credentials.py",
         "cli/test_users.py",
     ),
     "server": (
@@ -125,15 +130,14 @@ def found_by_tests(folder: Path, area: str) -> str:
     for part in TESTS[area]:
         place = ROOT / "tests" / part
         files = [place] if place.is_file() else sorted(place.glob("test_*.py"), reverse=True)
-        files.sort(key=lambda path: path.name in _LAST)
-        names = [str(path) for path in files]
-        status, output = run_planted(folder, [sys.executable, "-m", "pytest", *arguments, *names], TESTS_TIMEOUT_SECONDS)
-        if status:
-            failed = re.search(r"^(?:FAILED|ERROR|SUBFAILED).*?test_\w+\.py((?:::\w+)+)", output, re.MULTILINE)
-            if not failed:  # Otherwise a pytest that cannot start would find every bug.
-                raise RuntimeError(f"pytest itself ends with status {status}: {output[-1000:]}")
-            return failed.group(1).removesuffix("::runTest").rpartition("::")[2]
-    return ""
+        arguments += map(str, sorted(files, key=lambda path: path.name in _LAST))
+    status, output = run_planted(folder, [sys.executable, "-m", "pytest", *arguments], TESTS_TIMEOUT_SECONDS)
+    if not status:
+        return ""
+    failed = re.search(r"^(?:FAILED|ERROR|SUBFAILED).*?test_\w+\.py((?:::\w+)+)", output, re.MULTILINE)
+    if not failed:  # Otherwise a pytest that cannot start would find every bug.
+        raise RuntimeError(f"pytest itself ends with status {status}: {output[-1000:]}")
+    return failed.group(1).removesuffix("::runTest").rpartition("::")[2]
 
 
 def run_planted(folder: Path, command: list[str], timeout_seconds: float) -> tuple[int, str]:

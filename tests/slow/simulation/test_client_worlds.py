@@ -15,10 +15,10 @@ from hraft.simulation.result import WorldResult
 from hraft.simulation.shape import draw_shape
 
 
-@pytest.mark.scenario("C20", "C21", "C22")
+@pytest.mark.scenario("C20", "C21", "C22", "C23")
 @pytest.mark.parametrize(("way", "first"), [("all", 0), ("balancer", 1)])
 def test_every_job_passes_its_checks_under_every_fault(way, first):
-    faults = tuple(Fault(8 + 4.5 * place, kind, 3, None, 0) for place, kind in enumerate(FAULT_KINDS[first::2]))
+    faults = tuple(Fault(8 + 4 * place, kind, 3, None, 0) for place, kind in enumerate(FAULT_KINDS[first::2]))
     jobs = tuple(Job(place % PROGRAMS_COUNT, kind) for place, kind in enumerate(2 * JOB_KINDS))
 
     result = run(Plan(first, 3, way, faults, jobs))
