@@ -94,6 +94,10 @@ WATCH_SILENCE_SECONDS = 15.0
 #: A quiet key proves nothing over more revisions than this. They may be the gap of a restore, which can bring back an old value.
 #: Two restores would have to be less than ten seconds apart for a smaller gap.
 QUIET_REVISIONS_COUNT = 1_000_000
+#: Requests in one batch; the size of its body, and that of all its responses; the size of one of these.
+BATCH_REQUESTS_COUNT = 64
+BATCH_BYTES = 512 * 1024
+BATCH_RESPONSE_BYTES = 64 * 1024
 #: Open dashboard pages.
 EVENT_STREAMS_COUNT = 64
 #: Backups over HTTP at the same time.

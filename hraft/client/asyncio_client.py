@@ -126,6 +126,10 @@ class AsyncioDriver:
     async def in_thread(self, work: Callable[[], T]) -> T:
         return await asyncio.shield(asyncio.get_running_loop().run_in_executor(None, work))
 
+    async def let_others_run(self) -> None:
+        _loop_of_task()
+        await asyncio.sleep(0)
+
     async def send(
         self, method: str, url: str, headers: Mapping[str, str], body: bytes | None, timeout_seconds: float
     ) -> ResponseStream:
@@ -305,23 +309,33 @@ class _Latch:
 
     def __init__(self) -> None:
         self._is_set = False
-        self._waiting: set[tuple[asyncio.AbstractEventLoop, asyncio.Event]] = set()
+        self._waiting: list[asyncio.Future[None]] = []
 
     def is_set(self) -> bool:
         return self._is_set
 
     def set(self) -> None:
         self._is_set = True
-        for loop, event in tuple(self._waiting):
-            _call_in(loop, event.set)
+        running = _running_loop()
+        for woken in self._waiting.copy():
+            if woken.get_loop() is running:
+                _wake(woken)
+            else:
+                _call_in(woken.get_loop(), partial(_wake, woken))
 
     async def wait(self, timeout_seconds: float) -> None:
-        waiting = asyncio.get_running_loop(), asyncio.Event()
-        self._waiting.add(waiting)
+        loop = asyncio.get_running_loop()
+        woken = loop.create_future()
+        self._waiting.append(woken)
+        timer = loop.call_later(timeout_seconds, _wake, woken)
         try:
             if not self._is_set:  # Otherwise another thread may have set it before this was added.
-                with suppress(asyncio.TimeoutError):
-                    async with timeout(timeout_seconds):
-                        await waiting[1].wait()
+                await woken
         finally:
-            self._waiting.discard(waiting)
+            timer.cancel()
+            self._waiting.remove(woken)
+
+
+def _wake(woken: asyncio.Future[None]) -> None:
+    if not woken.done():
+        woken.set_result(None)

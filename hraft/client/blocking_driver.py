@@ -16,6 +16,7 @@ import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager, nullcontext, suppress
+from time import sleep
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
 from weakref import ref
@@ -96,6 +97,9 @@ class BlockingDriver:
 
     async def in_thread(self, work: Callable[[], T]) -> T:
         return work()
+
+    async def let_others_run(self) -> None:
+        sleep(0)  # Releases the interpreter lock.
 
     async def send(
         self, method: str, url: str, headers: Mapping[str, str], body: bytes | None, timeout_seconds: float

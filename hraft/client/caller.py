@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 
 from msgspec.structs import replace
 
+from hraft.client.batches import Batches
 from hraft.client.clusters import TWO_CLUSTERS, WRONG_CLUSTER, has_ids, has_same_ids
 from hraft.client.credentials import Credentials
 from hraft.client.driver import Driver, Latch, NoResponse, NotSent
@@ -74,6 +75,7 @@ class Caller:
         self._has_checked_clusters = len(endpoints) == 1
         self.response_times = ResponseTimes()
         self.calls_in_progress: set[object] = set()
+        self.batches = Batches(driver, self.exchange)
 
     def stop_background_tasks(self) -> None:
         """Stop all watches and the renewal of leases."""
@@ -293,7 +295,10 @@ class _Call:
             request = replace(request, query=f"{request.query}&redirect" if request.query else "redirect")
         self._strangers.discard(way.url)
         try:
-            response = await caller.exchange(way.url, request, silence_seconds, longest_seconds)
+            if len(caller.calls_in_progress) > caller.batches.alone_count:
+                response = await caller.batches.send(self, way.url, request, silence_seconds, longest_seconds)
+            else:
+                response = await caller.exchange(way.url, request, silence_seconds, longest_seconds)
         except NoResponse as error:
             return self._no_response(ways, way.url, error, silence_seconds), None
         except BadResponse as error:

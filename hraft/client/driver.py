@@ -112,6 +112,9 @@ class Driver(Protocol):
     async def in_thread(self, work: Callable[[], T]) -> T:
         """Return the result of a function that blocks, without blocking an event loop. A cancellation does not stop it."""
 
+    async def let_others_run(self) -> None:
+        """Let the other tasks or threads that are ready take a step."""
+
     async def send(
         self, method: str, url: str, headers: Mapping[str, str], body: bytes | None, timeout_seconds: float
     ) -> ResponseStream:

@@ -188,6 +188,9 @@ class TwistedDriver:
         result: T = await _result_of(done)
         return result
 
+    async def let_others_run(self) -> None:
+        await _result_of(deferLater(self._reactor, 0))
+
     async def send(
         self, method: str, url: str, headers: Mapping[str, str], body: bytes | None, timeout_seconds: float
     ) -> ResponseStream:

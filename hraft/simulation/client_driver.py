@@ -103,6 +103,10 @@ class SimulatedDriver:
             result = work()
         return result
 
+    async def let_others_run(self) -> None:
+        _check_running(self.loop)
+        await asyncio.sleep(0)
+
     async def send(
         self, method: str, url: str, headers: Mapping[str, str], body: bytes | None, timeout_seconds: float
     ) -> _Stream:

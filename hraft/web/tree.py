@@ -24,6 +24,7 @@ from hraft.web.dashboard import DashboardApi
 from hraft.web.guard import Guard
 from hraft.web.openapi import OpenApi
 from hraft.web.routing import HttpCounters
+from hraft.web.store.batch import BatchApi
 from hraft.web.store.browse import BrowseApi
 from hraft.web.store.hraftd import KeyApi
 from hraft.web.store.kv import KeyValueApi, ListingApi
@@ -86,6 +87,7 @@ def node_api(
             RevisionApi(),
             BrowseApi(),
             TransactionApi(),
+            BatchApi(lambda: api, site.memory),
             LeaseApi(leases),
             LockApi(),
             SessionApi(),

@@ -23,6 +23,7 @@ def client_on(cluster: FakeCluster, endpoints: Any = None, **options: Any) -> Cl
     driver = TwistedDriver(cluster.clock, http_client, seconds=cluster.clock.seconds, chance=Random(1).random)
     client = Client(driver, cluster.endpoints if endpoints is None else endpoints, **options)
     client._caller.endpoints._first = 0
+    client._caller.batches.alone_count = float("inf")  # Each fault of the cluster is for one request.
     return client
 
 

@@ -41,7 +41,7 @@ def test_a_write_that_waits_for_dns_was_not_sent(monkeypatch):
 if sys.version_info >= (3, 11):  # Python 3.10 has no asyncio.timeout to correct.
 
     @pytest.mark.parametrize("is_cancelled_again", [False, True])
-    def test_a_cancelled_task_can_wait_before_a_retry(is_cancelled_again, monkeypatch):
+    def test_a_timeout_works_in_a_task_that_was_cancelled(is_cancelled_again, monkeypatch):
         """So it releases its lock, also with the timeout of Python 3.11.2. A second cancellation still ends it."""
 
         class OldTimeout:
@@ -62,10 +62,10 @@ if sys.version_info >= (3, 11):  # Python 3.10 has no asyncio.timeout to correct
             with pytest.raises(asyncio.CancelledError):
                 await asyncio.Event().wait()
             try:
-                await asyncio_client._Latch().wait(0)
-            except asyncio.CancelledError:
-                return True
-            return False
+                async with asyncio_client.timeout(0):
+                    await asyncio.Event().wait()
+            except (asyncio.CancelledError, TimeoutError) as error:
+                return isinstance(error, asyncio.CancelledError)
 
         monkeypatch.setattr(asyncio, "timeout", OldTimeout)
         monkeypatch.setattr(asyncio_client, "timeout", asyncio_client._corrected_timeout)

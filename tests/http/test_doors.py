@@ -1,6 +1,6 @@
-"""Each guard applies alike to the three doors of a node: the HTTP port, gRPC, and a resource in a twisted.web Site.
+"""Each guard applies alike to the doors of a node: the HTTP port, gRPC, a resource in a twisted.web Site, and a batch.
 
-The tests use the calls of etcd, which all doors have.
+The tests use the calls of etcd. A batch has their counterparts for one key, and no streams or large messages.
 """
 
 from __future__ import annotations
@@ -120,6 +120,31 @@ class HttpPort(Door):
             call.data += data
             self.clock.advance(0)
         return json_result(call.data)
+
+
+class Batch(HttpPort):
+    """Each put and get is the only part of a batch."""
+
+    CODES = {200: 0, 404: 0, 401: 16, 403: 7, 503: 14, 507: 8}
+
+    async def begin(self, name: str, message: Any, who: str = "writer") -> Any:
+        if name not in ("KV/Put", "KV/Range"):
+            return await super().begin(name, message, who)
+        part = {"method": "GET", "path": f"/v1/kv/{message.key.decode()}"}
+        part |= {"method": "PUT", "body": message.value.decode()} if name == "KV/Put" else {}
+        client, login = self.served.connect(), EVERYBODY.get(who, who)
+        client.send(post(json.dumps({"requests": [part]}).encode(), f"Authorization: {login}", path="/v1/batch"))
+        client.is_batch = True
+        self.clock.advance(0)
+        return client
+
+    async def result(self, call: Any) -> tuple[int, str]:
+        if not hasattr(call, "is_batch"):
+            return await super().result(call)
+        found = json.loads(call.received().partition(b"\r\n\r\n")[2])
+        [answer] = found.get("responses", [{"status": found.get("status"), "body": found}])
+        code = self.CODES[answer["status"]]
+        return code, answer["body"]["detail"] if code else ""
 
 
 class Mounted(Door):
@@ -246,28 +271,39 @@ async def door(request: Any) -> Any:
     assert (0, 0) == (made.memory.used_bytes, len(made.hub))
 
 
+@pytest_twisted.async_yield_fixture(params=[HttpPort, Grpc, Mounted, Batch])
+async def any_door(request: Any) -> Any:
+    made = request.param()
+    yield made
+    await made.close()
+    assert 0 == made.memory.used_bytes
+
+
 # --- all doors --------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("value", [b"small", LARGE], ids=["small", "large"])
 @pytest_twisted.ensureDeferred
-async def test_permissions(door: Door, value: bytes) -> None:
+async def test_permissions(any_door: Door, value: bytes) -> None:
     """Each call has one line in the access log and counts for `hraft top`, wherever it is refused."""
+    door = any_door
+    value = value[: limits.BATCH_BYTES // 2] if isinstance(door, Batch) else value
     asked = [("wrong", b"web/a"), ("reader", b"web/a"), ("web", b"other/a"), ("web", b"web/a")]
     codes = [(await door.ask("KV/Put", m.PutRequest(key, value), who))[0] for who, key in asked]
     assert [16, 7, 7, 0] == codes
     assert 1 == door.node.state_machine.revision
     assert [("-", 401), ("reader", 403), ("web", 403), ("web", 200)] == door.logged
-    assert [4] == [route.count for route in door.sample.document(1).routes]
+    assert ([3, 1] if isinstance(door, Batch) else [4]) == [route.count for route in door.sample.document(1).routes]
 
 
 @pytest_twisted.ensureDeferred
-async def test_top_shows_the_keys(door: Door) -> None:
+async def test_top_shows_the_keys(any_door: Door) -> None:
     """The access log also names the protocol."""
+    door = any_door
     for _ in range(3):
         await door.ask("KV/Put", m.PutRequest(b"web/a"))
     assert [("web/", 3)] == [(use.name, use.count) for use in door.sample.document(1).prefixes]
-    assert ("KV/Put HTTP/2.0" if isinstance(door, Grpc) else "/v3/kv/put HTTP/1.1") in door.lines[0]
+    assert {Grpc: "KV/Put HTTP/2.0", Batch: "PUT /v1/kv/web/a HTTP/1.1"}.get(type(door), "/v3/kv/put HTTP/1.1") in door.lines[0]
 
 
 @pytest_twisted.ensureDeferred
@@ -278,16 +314,19 @@ async def test_a_request_that_is_too_large(door: Door) -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_the_quota(door: Door) -> None:
+async def test_the_quota(any_door: Door) -> None:
     """Writes are refused, and reads continue."""
+    door = any_door
+    text = "the store is full" if isinstance(door, Batch) else "etcdserver: mvcc: database space exceeded"
     door.node.submit = lambda command: fail(QuotaExceeded("the store is full"))
-    assert (8, "etcdserver: mvcc: database space exceeded") == await door.ask("KV/Put", m.PutRequest(b"a"))
+    assert (8, text) == await door.ask("KV/Put", m.PutRequest(b"a"))
     assert OK == await door.ask("KV/Range", m.RangeRequest(b"a"))
 
 
 @pytest_twisted.ensureDeferred
-async def test_too_many_wrong_passwords(door: Door) -> None:
+async def test_too_many_wrong_passwords(any_door: Door) -> None:
     """The error names the limit. Its code lets clients try again."""
+    door = any_door
     for number in range(FAILED_LOGINS_OF_USER_COUNT):
         assert 16 == (await door.ask("KV/Range", m.RangeRequest(b"a"), basic("admin", str(number))))[0]
     code, text = await door.ask("Auth/Authenticate", m.AuthenticateRequest("admin", "other"), "nobody")
@@ -335,14 +374,15 @@ async def test_an_unread_response_is_dropped(door: Door) -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_no_memory_for_a_response(door: Door) -> None:
+async def test_no_memory_for_a_response(any_door: Door) -> None:
     """The access log has what the client got. Small responses continue."""
+    door = any_door
     door.node.put(Set(b"a", LARGE))
     door.memory.limit_bytes = 500_000
     code, text = await door.ask("KV/Range", m.RangeRequest(b"a"))
     assert (14, True) == (code, "the memory limit of 500000 bytes" in text)
     assert OK == await door.ask("KV/Range", m.RangeRequest(b"b"))
-    assert [("writer", 503), ("writer", 200)] == door.logged
+    assert [("writer", 503), ("writer", 404 if isinstance(door, Batch) else 200)] == door.logged
 
 
 @pytest_twisted.ensureDeferred

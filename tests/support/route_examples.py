@@ -76,6 +76,8 @@ EXAMPLES = (
     Example("GET", "/v1/ttl/other/a", READ_ALL),
     Example("POST", "/v1/increment/web/count?ttl=5", WRITE_WEB),
     Example("POST", "/v1/increment/shared/count", WRITE_ALL),
+    # Each part has its own status.
+    Example("POST", "/v1/batch", USERS, b'{"requests":[{"method":"GET","path":"/v1/kv/shared/a"}]}'),
     Example("POST", "/v1/txn", WRITE_WEB, b'{"then":[{"increment":{"key":"web/count"}}]}'),
     Example("POST", "/v1/txn", WRITE_ALL, b'{"else":[{"increment":{"key":"shared/count"}}]}'),
     Example("DELETE", "/v1/kv/web/a", WRITE_WEB),

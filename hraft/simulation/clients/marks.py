@@ -18,6 +18,10 @@ NAMES = (
     "a call got past a failing proxy to a busy node",
     "a write got through with stale names",
     "a program has transferred the leadership",
+    "a call has travelled in a batch",
+    "a write in a batch was redirected",
+    "the response to a batch was lost",
+    "a node has refused a batch",
     # Recipes.
     "a lease was lost",
     "a lock was lost",

@@ -48,6 +48,8 @@ class Program:
         self.client._caller.log.is_enabled = False
         self._call = self.client._caller.call
         self.client._caller.call = self._judged_call  # type: ignore[method-assign]
+        batches = self.client._caller.batches
+        self._together, batches._together = batches._together, self._counted_together  # type: ignore[method-assign,assignment]
         sessions = "" if self._is_idempotent else ", no session"
         world.tell(f"{name} has {', '.join(hosts)}: deadline {self._deadline_seconds} s, ttl {self.ttl_seconds} s{sessions}")
 
@@ -125,6 +127,22 @@ class Program:
         self.world.marks["a call got past a failing proxy to a busy node"] += call.has_met_failing_proxy and is_busy
         return response
 
+    async def _counted_together(self, *arguments: Any) -> Response | None:
+        """Count an attempt in a batch for its call, because another task sends it."""
+        call, marks = self._driver.calls[asyncio.current_task()], self.world.marks
+        try:
+            response = await self._together(*arguments)
+        except ResponseLost:
+            call.requests_count += 1
+            call.has_lost_response = True
+            marks["the response to a batch was lost"] += 1
+            raise
+        if response is not None:
+            call.requests_count += 1
+            marks["a call has travelled in a batch"] += 1
+            marks["a write in a batch was redirected"] += response.status == 307
+        return response
+
 
 class _Driver(SimulatedDriver):
     """Counts the requests of each call, and tells them in the story."""
@@ -146,6 +164,10 @@ class _Driver(SimulatedDriver):
     async def send(self, method: str, url: str, headers: Mapping[str, str], body: bytes | None, timeout_seconds: float) -> Any:
         """Send a request, and note what became of it."""
         call = self.calls.get(asyncio.current_task())
+        if url.endswith("/v1/batch"):
+            stream = await super().send(method, url, headers, body, timeout_seconds)
+            self._world.marks["a node has refused a batch"] += stream.status == 404
+            return stream
         if call is None or url.endswith(("/livez", "/v1/cluster")):  # The client asks these on the side.
             return await super().send(method, url, headers, body, timeout_seconds)
         call.requests_count += 1

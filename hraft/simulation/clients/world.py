@@ -15,6 +15,7 @@ from hraft.auth.logins import Logins, Unconfirmed
 from hraft.auth.users import hash_token
 from hraft.feature_level import FEATURE_LEVEL
 from hraft.http.messages import Request
+from hraft.http.problems import Problem
 from hraft.kv.growth import may_grow, most_growth_bytes
 from hraft.kv.users import User
 from hraft.limits import StoreLimits
@@ -126,7 +127,7 @@ class ClientWorld(World, Observer):
 
 
 class _Guard(Guard):
-    """While `is_old` returns true, the node rejects a time to live in a transaction, as hraft 0.2 does."""
+    """While `is_old` returns true, the node rejects batches, and a time to live in a transaction, as hraft 0.2 does."""
 
     def __init__(self, logins: Logins, is_old: partial[bool]) -> None:
         super().__init__(Hosts(has_users=True), logins)
@@ -135,4 +136,6 @@ class _Guard(Guard):
     def admit(self, permission: Permission, request: Request) -> User | Deferred[User | Unconfirmed] | None:
         if request.path == b"/v1/txn" and b'"ttl"' in request.body and self._is_old():
             raise bad_body("unknown field ttl")
+        if request.path == b"/v1/batch" and self._is_old():
+            raise Problem(404, "not_found", "no such path")
         return super().admit(permission, request)

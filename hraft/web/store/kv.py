@@ -97,6 +97,7 @@ class KeyValueApi:
         parameters=_GET,
         responses={200: RecordDocument, 304: None},
         problems=("key_not_found", "compacted", "too_stale", "catching_up"),
+        may_be_part=True,
     )
     def get(self, request: Request, key: bytes) -> Plan[Response]:
         """Return the value and revisions of a key, or only the value with `raw`."""
@@ -125,6 +126,7 @@ class KeyValueApi:
         body=bytes,
         responses={200: PutDocument},
         problems=("condition_failed", "lease_not_found", "too_many_keys", "too_many_leases", "result_too_large"),
+        may_be_part=True,
     )
     def put(self, request: Request, key: bytes) -> Plan[Response]:
         """Set a key if the conditions of the request hold."""
@@ -169,6 +171,7 @@ class KeyValueApi:
         parameters=_INCREMENT,
         responses={200: RecordDocument},
         problems=("not_a_number", "upgrade_needed"),
+        may_be_part=True,
     )
     def increment(self, request: Request, key: bytes) -> Plan[Response]:
         """Return the record with the sum. Not a PUT, which proxies repeat."""
@@ -192,6 +195,7 @@ class KeyValueApi:
         parameters=_DELETE,
         responses={200: DeletedDocument},
         problems=("condition_failed", "key_not_found", "result_too_large"),
+        may_be_part=True,
     )
     def delete(self, request: Request, key: bytes) -> Plan[Response]:
         """Delete a key if the conditions of the request hold."""

@@ -140,7 +140,7 @@ class LeaseApi:
         return Write(once(request, RevokeLease(number_in(id, "lease"))), done, location(request, query))
 
     @app.route("/v1/leases/<id>/keepalive", methods=["POST"])
-    @Endpoint(WRITER, "Renew a lease", responses={200: TimesDocument}, problems=("lease_not_found",))
+    @Endpoint(WRITER, "Renew a lease", responses={200: TimesDocument}, problems=("lease_not_found",), may_be_part=True)
     def keep_alive(self, request: Request, id: bytes) -> Plan[Response]:  # noqa: A002 (its name in OpenAPI)
         NO_PARAMETERS.of(request)
         lease = number_in(id, "lease")
@@ -172,7 +172,7 @@ class LeaseApi:
         return Call(lambda _: self._clock.times(lease).addCallback(read), touches)
 
     @app.route("/v1/ttl/<path:key>", methods=["GET"])
-    @Endpoint(READER, "The time until a key expires", responses={200: TtlDocument}, problems=("key_not_found",))
+    @Endpoint(READER, "The time until a key expires", responses={200: TtlDocument}, problems=("key_not_found",), may_be_part=True)
     def ttl(self, request: Request, key: bytes) -> Plan[Response]:
         """Return the time of a key's lease. It does not matter whose lease that is."""
         NO_PARAMETERS.of(request)

@@ -283,6 +283,7 @@ class TransactionApi:
             *("lease_not_found", "too_many_keys", "result_too_large", "too_many_operations", "key_written_twice"),
             *("not_a_number", "upgrade_needed"),
         ),
+        may_be_part=True,
     )
     def post(self, request: Request) -> Plan[Response]:
         """Run a transaction, and return the result of each operation."""

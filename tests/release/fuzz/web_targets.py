@@ -32,6 +32,8 @@ _BODIES = (
 _PARAMETER = re.compile(rb"\{\w+\}")
 _HEADER_VALUES = (b"*", b'"3"', b'W/"1", "2"', b"1/1", b"text/event-stream", b"7")
 _V1_BODIES = (
+    b'{"requests":[{"method":"PUT","path":"/v1/kv/a?ttl=5","headers":{"If-None-Match":"*"},"body":"1"},'
+    b'{"method":"GET","path":"/v1/kv/foo?raw"},{"method":"POST","path":"/v1/txn","body_base64":"e30="}]}',
     b'{"compare":[{"key":"a","target":"version","version":0}],"then":[{"put":{"key":"a","value":"1"}}],"else":[]}',
     b'{"compare":[{"prefix":"a","target":"value","op":"!=","value_base64":"/w=="}],"then":[{"delete":{"prefix":"a"}},{"get":{}}]}',
     *(b'{"ttl":10}', b"any bytes: \xff\0"),

@@ -76,6 +76,16 @@ _KEYS = {
     "two ttls in a transaction": _txn(_put("x", ttl=HOUR_SECONDS), _put("y", ttl=2 * HOUR_SECONDS)),
     "rename with a ttl": _txn({"delete": {"key": "a"}}, _put("new", lease="<expiring>")),
     "rename with a granted lease": _txn({"delete": {"key": "c"}}, _put("new", lease="<granted>")),
+    "batch": _send(
+        "POST",
+        "/v1/batch",
+        {
+            "requests": [
+                {"method": "PUT", "path": "/v1/kv/new", "headers": _KEYED, "body": "2"},
+                {"method": "PUT", "path": "/v1/kv/a", "headers": {"If-None-Match": "*"}, "body_base64": "Mg=="},
+            ]
+        },
+    ),
     "raise the revision": _send("POST", "/v1/revision?at_least=<r+50>"),
     "hraftd: read": _get("/key/a"),
     "hraftd: set": _send("POST", "/key", {"a": "2"}),

@@ -1,0 +1,173 @@
+"""`POST /v1/batch`: several independent small requests in one HTTP request.
+
+This is no transaction. Each part takes the same way through `Api.answer` as if it had come alone. So it has its own permission
+check, Idempotency-Key, log entry, status, counters and line in the access log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import lru_cache, partial
+from typing import Annotated, Any, Final, Literal
+
+import msgspec
+from klein import Klein
+from msgspec import UNSET, UnsetType
+from twisted.internet.defer import Deferred
+
+from hraft import limits
+from hraft.http.memory import UNCOUNTED_BYTES, MemoryBudget
+from hraft.http.messages import JSON, Header, Request, Response
+from hraft.http.problems import CONTENT_TYPE, NOT_DONE, UNKNOWN, Problem
+from hraft.kv.encoding import Base64, Text, optional
+from hraft.web.api import Api
+from hraft.web.bodies import bad_body, decoded, json_response
+from hraft.web.parameters import NO_PARAMETERS
+from hraft.web.permissions import READER
+from hraft.web.plans import Call
+from hraft.web.routing import Endpoint
+
+_EXAMPLE: Final = 'JSON like {"requests":[{"method":"GET","path":"/v1/kv/a"}]}'
+#: As in a request line or a header. A line break would forge lines of the access log.
+_Target = Annotated[str, msgspec.Meta(pattern=r"^/[!-~]*$(?!\n)", max_length=16 * 1024)]
+_HeaderValue = Annotated[str, msgspec.Meta(max_length=1024)]
+_HEADER_NAMES: Final = {name: name.lower().encode() for name in ("If-Match", "If-None-Match", "Idempotency-Key")}
+#: The headers of the batch that also hold for its parts. The guard has checked the others.
+_SHARED_HEADERS: Final = (b"authorization",)
+#: Headers of a response that only concern a browser or a cache.
+_UNSHOWN_HEADERS: Final = (b"X-Content-Type-Options", b"Cache-Control")
+
+
+class BatchRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    """One request. `path` is percent-encoded, and may have a query."""
+
+    method: Literal["GET", "PUT", "DELETE", "POST"]
+    path: _Target
+    headers: dict[Literal["If-Match", "If-None-Match", "Idempotency-Key"], _HeaderValue] = {}
+    body: Text = UNSET
+    body_base64: Base64 = UNSET
+
+
+class BatchBody(msgspec.Struct, forbid_unknown_fields=True):
+    """Requests that may be executed in any order."""
+
+    requests: Annotated[list[BatchRequest], msgspec.Meta(max_length=limits.BATCH_REQUESTS_COUNT)]
+
+
+class BatchResponse(msgspec.Struct, gc=False):
+    """The response to one request. Names of headers are in lowercase. A body that is not JSON is in base64."""
+
+    status: int
+    headers: dict[str, str]
+    body: Any | UnsetType = UNSET
+    body_base64: Base64 = UNSET
+
+
+class BatchDocument(msgspec.Struct):
+    """The responses, in the order of the requests."""
+
+    responses: list[BatchResponse]
+
+
+_decoder = msgspec.json.Decoder(BatchBody)
+
+
+class BatchApi:
+    """`api` returns the API that answers the parts. `memory` counts the responses that wait for the last one."""
+
+    app = Klein()
+
+    def __init__(self, api: Callable[[], Api], memory: MemoryBudget) -> None:
+        self._api = api
+        self._memory = memory
+
+    @app.route("/v1/batch", methods=["POST"])
+    @Endpoint(READER, "Run independent small requests", body=BatchBody, responses={200: BatchDocument}, has_parts=True)
+    def post(self, request: Request) -> Call[Response]:
+        """Begin all requests at once, and respond when the last one has ended. An invalid batch begins none."""
+        NO_PARAMETERS.of(request)
+        if len(request.body) > limits.BATCH_BYTES:
+            detail = f"the body of a batch is limited to {limits.BATCH_BYTES} bytes, not {len(request.body)}; send smaller ones"
+            raise Problem(413, "body_too_large", detail, outcome=NOT_DONE)
+        api, shared = self._api(), tuple(header for header in request.headers if header[0] in _SHARED_HEADERS)
+        parts = []
+        for number, part in enumerate(decoded(_decoder, request.body, _EXAMPLE).requests):
+            path, _, query = part.path.encode().partition(b"?")
+            method = part.method.encode()
+            route, handler = api.find(method, path)
+            if not route.endpoint.may_be_part:
+                raise bad_body(f"request {number} of the batch is not for one key, a transaction or a renewal; send it alone")
+            try:
+                body = optional(part.body, part.body_base64) or b""
+            except ValueError as error:
+                raise bad_body(f"request {number} of the batch has both body and body_base64") from error
+            headers = (*shared, *[(_HEADER_NAMES[name], value.encode()) for name, value in part.headers.items()])
+            parts.append(
+                partial(api.answer, route, handler, Request(method, path, query, body, headers, request.host, request.peer))
+            )
+        return Call(lambda _: _Batch(self._memory).begin(parts))
+
+
+class _Batch:
+    """A batch in progress."""
+
+    def __init__(self, memory: MemoryBudget) -> None:
+        self._memory = memory
+        self._size_bytes = 0
+        self._responses: list[Any] = []
+        self._pending: dict[int, Deferred[Any]] = {}
+        self._result: Deferred[Response] | None = None
+
+    def begin(self, parts: Sequence[Callable[[], Response | Deferred[Response]]]) -> Response | Deferred[Response]:
+        self._responses = [None] * len(parts)
+        for number, answer in enumerate(parts):
+            response = answer()
+            if isinstance(response, Response):
+                self._add(response, number)
+            else:
+                self._pending[number] = response
+                response.addCallback(self._add, number)
+        if not self._pending:
+            return self._response()
+        self._result = Deferred(self._cancel)
+        return self._result
+
+    def _add(self, response: Response, number: int) -> None:
+        size_bytes = self._size_bytes + len(response.body)
+        if len(response.body) > limits.BATCH_RESPONSE_BYTES or not self._has_room(size_bytes):
+            detail = "the request was executed, but its response is too large for a batch; send it alone"
+            response = Problem(413, "response_too_large", detail, outcome=UNKNOWN).response()
+        else:
+            self._size_bytes = size_bytes
+        self._responses[number] = _document(response)
+        self._pending.pop(number, None)
+        if self._result is not None and not self._pending:
+            result, self._result = self._result, None
+            result.callback(self._response())
+
+    def _has_room(self, size_bytes: int) -> bool:
+        return size_bytes <= UNCOUNTED_BYTES or (size_bytes <= limits.BATCH_BYTES and self._memory.hold(self, size_bytes))
+
+    def _response(self) -> Response:
+        self._memory.hold(self, 0)  # From here on, the connection counts it.
+        return json_response(BatchDocument(self._responses))
+
+    def _cancel(self, _: object) -> None:
+        """The client has disconnected. A cancelled part responds at once, and the last one ends the batch."""
+        for pending in list(self._pending.values()):
+            pending.cancel()
+
+
+def _document(response: Response) -> BatchResponse:
+    constant, is_json = _shown_headers(response.headers)
+    headers = constant | {name.decode().lower(): value.decode("utf-8", "replace") for name, value in response.varying}
+    if is_json and response.body:
+        return BatchResponse(response.status, headers, msgspec.Raw(response.body))
+    return BatchResponse(response.status, headers, UNSET, bytes(response.body))
+
+
+@lru_cache(64)
+def _shown_headers(headers: tuple[Header, ...]) -> tuple[dict[str, str], bool]:
+    """Return the headers that many responses have in common, and whether their body is JSON."""
+    shown = {name.decode().lower(): value.decode("utf-8", "replace") for name, value in headers if name not in _UNSHOWN_HEADERS}
+    return shown, dict(headers).get(b"Content-Type") in (JSON, CONTENT_TYPE)

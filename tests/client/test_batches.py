@@ -1,0 +1,161 @@
+"""Calls that begin together share a request, and keep their own outcome."""
+
+import json
+
+import pytest
+from twisted.internet.defer import CancelledError, Deferred, succeed
+
+from hraft import ConditionFailed, LoginNeeded, limits
+from hraft.kv.commands import Set
+from tests.client.client_cases import client_on
+from tests.support.fake_cluster import FakeCluster, Response
+
+
+class Program:
+    """A client with an open session, which sends no call alone that could have company."""
+
+    def __init__(self, **options):
+        self.cluster = FakeCluster()
+        self.cluster.clusters = dict.fromkeys(self.cluster.nodes, "a" * 32)
+        self.client = client_on(self.cluster, **options)
+        self.run([self.client.put("first", "1")])
+        self.client._caller.batches.alone_count = 0
+        self.cluster.received.clear()
+
+    def run(self, calls, seconds=0.0):
+        """Begin calls at once, and return their results or errors."""
+        running = [Deferred.fromCoroutine(call).addErrback(lambda failure: failure.value) for call in calls]
+        self.cluster.clock.advance(0)
+        self.cluster.advance(seconds, 0.05)
+        return [each.result if each.called else None for each in running]
+
+    def count(self, calls_count, seconds=0.0):
+        return sorted(self.run([self.client.increment("n") for _ in range(calls_count)], seconds))
+
+    def batches(self):
+        """Return the method and the path of each part of each batch."""
+        bodies = (json.loads(each.body)["requests"] for each in self.cluster.received if each.path == "/v1/batch")
+        return [[(part["method"], part["path"]) for part in parts] for parts in bodies]
+
+    def for_batches(self, fault):
+        self.cluster.faults.extend([lambda received: fault(received) if received.path == "/v1/batch" else None] * 1000)
+
+
+def test_many_calls_need_few_requests_and_one_entry_each():
+    program = Program()
+    index = program.cluster.index
+    assert list(range(1, 201)) == program.count(200)
+    assert 200 == program.cluster.index - index
+    assert len(program.cluster.received) <= 10
+
+
+def test_each_call_gets_its_own_result_or_error():
+    program = Program()
+    put = program.client.put
+    done, refused = program.run([put(b"a/\xff ?", b"\x00\xff"), put("first", "2", if_absent=True)])
+    assert 1 == done.version
+    assert isinstance(refused, ConditionFailed)
+    found, missing = program.run([program.client.get(b"a/\xff ?"), program.client.get("b")])
+    assert (b"\x00\xff", None) == (found.value, missing)
+    assert 2 == len(program.batches())
+
+
+def test_reads_and_renewals_never_wait_behind_other_calls():
+    program = Program()
+    client = program.client
+    [lease] = program.run([client.lease()])
+    kinds = (
+        lambda: client.get("a"),
+        lambda: client.get("a", level="stale"),
+        lambda: client.put("a", ""),
+        lambda: client.renew(lease.id),
+    )
+    program.run([call() for call in kinds * 3])
+    assert [(3, 1)] * 4 == [(len(parts), len(set(parts))) for parts in program.batches()]
+
+
+def test_one_call_and_large_values_travel_alone():
+    program = Program()
+    program.run([program.client.put("a", "1")])
+    program.run([program.client.put("a", "x" * 2000) for _ in range(3)])
+    assert [] == program.batches()
+
+
+def test_writes_that_cannot_be_repeated_travel_alone():
+    program = Program(idempotent=False)
+    assert [1, 2, 3] == program.count(3)
+    assert [] == program.batches()
+
+
+def test_a_response_that_is_too_large_is_fetched_alone_and_only_once_twice():
+    program = Program()
+    program.cluster.apply(Set(b"a", b"x" * limits.BATCH_RESPONSE_BYTES))
+    for _ in range(2):
+        found = program.run([program.client.get("a") for _ in range(3)])
+        assert [limits.BATCH_RESPONSE_BYTES] * 3 == [len(each.value) for each in found]
+    assert 1 == len(program.batches())
+
+
+def test_a_lost_response_does_no_write_twice():
+    program = Program()
+    program.count(3)
+    program.cluster.faults.append(program.cluster.lose_answer)
+    assert [4, 5, 6] == program.count(3, 1)
+    assert 3 == len(program.batches())
+
+
+@pytest.mark.parametrize("cancelled", [0, 1])
+def test_a_call_that_is_cancelled_in_time_is_not_sent(cancelled):
+    program = Program()
+    running = [Deferred.fromCoroutine(program.client.increment("n", by=by)) for by in (1, 10, 100)]
+    running.pop(cancelled).addErrback(lambda failure: failure.trap(CancelledError)).cancel()
+    program.cluster.clock.advance(0)
+    assert 111 - (1, 10)[cancelled] == max(each.result for each in running)
+
+
+def test_the_cancellation_and_the_deadline_of_one_call_do_not_end_the_batch():
+    program = Program()
+    [lease] = program.run([program.client.lease()])
+    late = Deferred()
+    program.cluster.faults.append(lambda received: late.addCallback(lambda _: program.cluster.answer(received)))
+    cancelled, hurried, patient = (Deferred.fromCoroutine(program.client.renew(lease.id, seconds)) for seconds in (30, 0.2, 30))
+    program.cluster.advance(0.1, 0.05)
+    cancelled.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
+    hurried.addErrback(lambda failure: failure.value)
+    program.cluster.advance(0.2, 0.05)
+    assert "in time" in str(hurried.result)
+    late.callback(None)
+    assert lease.id == patient.result.lease
+
+
+def page(status):
+    return lambda cluster: lambda received: succeed(Response(status, b"<p>", {"Content-Type": "text/html"}))
+
+
+NO_BATCHES = {
+    "an earlier release": lambda cluster: cluster.say(404, "not_found"),
+    **{f"a proxy with {status}": page(status) for status in (200, 302, 401, 403, 405, 413, 500, 502)},
+    "a proxy that closes the connection": lambda cluster: cluster.lose_request,
+    "a proxy that never responds": lambda cluster: lambda received: Deferred(),
+}
+
+
+@pytest.mark.parametrize("name", NO_BATCHES)
+def test_no_call_fails_where_batches_do_not_pass(name):
+    program = Program(deadline_seconds=5)
+    program.for_batches(NO_BATCHES[name](program.cluster))
+    assert [1, 2, 3] == program.count(3, 1)
+    assert [4, 5, 6] == program.count(3, 1)
+    assert len(program.batches()) <= 2
+    program.cluster.faults.clear()
+    program.cluster.received.clear()
+    program.cluster.advance(61, 61)
+    assert [7, 8, 9] == program.count(3, 1)
+    assert program.batches()
+
+
+def test_a_wrong_login_is_not_repeated_for_each_call():
+    program = Program()
+    program.for_batches(lambda received: succeed(Response(401, {"code": "unauthorized"}, {"X-Hraft-Cluster": "a" * 32})))
+    assert [LoginNeeded] * 3 == list(map(type, program.run([program.client.get("a") for _ in range(3)])))
+    assert 1 == len(program.cluster.received)
