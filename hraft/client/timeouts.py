@@ -86,8 +86,10 @@ def attempt_seconds(
         if not timeouts_count:
             load_seconds = calls_count * _SECONDS_PER_CALL + size_bytes * _SECONDS_PER_BYTE
             wanted_seconds = min(wanted_seconds, CLIENT_QUICK_ATTEMPT_SECONDS + load_seconds)
-        # A quarter, so that the time is still enough for other nodes if this one has gone silent since.
-        wanted_seconds = max(wanted_seconds, min(usual_seconds, remaining_seconds / 4))
+        # A quarter, so that the time is still enough for other nodes if this one has gone silent since. But near the
+        # deadline, a quarter would end each attempt just before its response.
+        patience_seconds = max(remaining_seconds / 4, CLIENT_QUICK_ATTEMPT_SECONDS)
+        wanted_seconds = max(wanted_seconds, min(usual_seconds, patience_seconds))
     return max(0.0, min(wanted_seconds, longest_seconds, remaining_seconds))
 
 

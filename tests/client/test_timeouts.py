@@ -69,3 +69,8 @@ def test_a_burst_or_a_large_request_is_not_taken_for_a_silent_node() -> None:
 def test_a_wrong_time_is_refused_with_its_name(name, wrong) -> None:
     with pytest.raises((TypeError, ValueError), match=f"{name} must be a number of seconds"):
         BlockingClient(**{name: wrong})
+
+
+@pytest.mark.parametrize("timeouts_count", [0, 1])
+def test_a_late_attempt_still_waits_for_a_node_that_usually_needs_most_of_a_second(timeouts_count):
+    assert attempt_seconds(1.5, timeouts_count, 10.0, usual_seconds=0.9) == 0.9
