@@ -50,8 +50,8 @@ class SimulatedClient(Client):
 class _Disk:
     """See `hraft.client.driver.Disk`. No real file is touched."""
 
-    def __init__(self, files: dict[str, bytes]) -> None:
-        self._files = files
+    def __init__(self, servers: Servers) -> None:
+        self._servers, self._files = servers, servers.client_files
 
     def read(self, path: str) -> bytes | None:
         return self._files.get(path)
@@ -59,6 +59,7 @@ class _Disk:
     def update(self, path: str, change: Callable[[bytes | None], bytes | None]) -> None:
         if (content := change(self._files.get(path))) is not None:
             self._files[path] = content
+            self._servers.file_written(path, content)
 
 
 class SimulatedDriver:
@@ -68,7 +69,7 @@ class SimulatedDriver:
 
     def __init__(self, servers: Servers, loop: EventLoop, name: str) -> None:
         self.name, self.loop = name, loop
-        self.disk: Disk = _Disk(servers.client_files)
+        self.disk: Disk = _Disk(servers)
         self._servers = servers
         self._chance = servers.world.stream(f"driver/{name}")
         self._tasks: dict[asyncio.Task[None], None] = {}

@@ -82,8 +82,9 @@ class Servers(Observer):
         self.sites: dict[str, HttpSite] = {}
         #: The connections that a running node regards as open, oldest first.
         self.connections: dict[Connection, None] = {}
-        #: The files on the machine of the clients, by their paths.
+        #: The files on the machine of the clients, by their paths, and a function that gets each new one.
         self.client_files: dict[str, bytes] = {}
+        self.file_written: Callable[[str, bytes], None] = lambda path, content: None
         self._options = options
         self.world.observers.append(self)
         for node in self.world.up():

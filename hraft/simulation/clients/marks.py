@@ -34,4 +34,7 @@ NAMES = (
     "a watch went on after a fault",
     "a restore has undone writes",
     "a mirror has followed a restore that undid writes",
+    "a mirror began with its cache",
+    "a mirror has caught up from its cache",
+    "a cache has replaced a wrong state",
 )

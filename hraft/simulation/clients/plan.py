@@ -39,6 +39,7 @@ JOB_KINDS = (
     "watch",
     "mirror",
     "settings",
+    "cache",
     "observe",
     "operate",
 )

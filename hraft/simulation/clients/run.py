@@ -9,7 +9,7 @@ from contextlib import ExitStack, closing
 from dataclasses import replace
 from random import Random
 
-from hraft.simulation.clients import jobs, recipe_jobs
+from hraft.simulation.clients import cache_job, jobs, recipe_jobs
 from hraft.simulation.clients.faults import Faults
 from hraft.simulation.clients.plan import JOBS_SECONDS, Plan
 from hraft.simulation.clients.program import Program
@@ -26,6 +26,7 @@ _JOBS: dict[str, Callable[[Program, Random], Awaitable[None]]] = {
     "watch": jobs.watch,
     "mirror": jobs.mirror,
     "settings": jobs.settings,
+    "cache": cache_job.cache,
     "operate": jobs.operate,
     "lease": recipe_jobs.lease,
     "lock": recipe_jobs.lock,

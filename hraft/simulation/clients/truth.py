@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
+from hraft.client import cache_format
 from hraft.client.errors import LockLost, Refused, Unavailable
 from hraft.client.leases import Lease
 from hraft.client.results import Change, KeyValue
@@ -59,6 +60,8 @@ class Truth:
         self._claims: list[_Claim] = []
         #: The fence and the value of each leader that the election has had.
         self._incumbents: set[tuple[int, bytes]] = set()
+        #: The revision in each file of a mirror.
+        self._cached_revisions: dict[str, int] = {}
         history.listeners.append(self._applied)
 
     # --- writes ----------------------------------------------------------------------------------
@@ -136,6 +139,20 @@ class Truth:
     def position_at(self, revision: int) -> int:
         """Return the place of the state that the data had at a revision."""
         return bisect_right(self._history.states, revision, key=lambda state: state.revision) - 1
+
+    def cached(self, path: str, content: bytes) -> None:
+        """A mirror has replaced its file. Here a restored cluster always has higher revisions than the old one."""
+        header, lines = cache_format.split(content, DATA)
+        records = {pair.key: _record_of(pair) for pair in cache_format.decode_pairs(lines)}
+        if records != self._history.states[self.position_at(header.revision)].records:
+            self._report(Violation("a cache has the state of its revision", f"{path} has {records} at {header.revision}"))
+        if header.revision < (before := self._cached_revisions.get(path, 0)):
+            self._report(Violation("a cache never goes back", f"{path} has revision {header.revision} after {before}"))
+        self._cached_revisions[path] = header.revision
+
+    def cached_position(self, path: str) -> int:
+        """Return the place of the state in the file of a mirror."""
+        return self.position_at(self._cached_revisions.get(path, 0))
 
     def watched(self, program: str, change: Change, position: int) -> None:
         """A watch that has delivered the state at `position` delivers a change."""

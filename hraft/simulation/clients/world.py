@@ -73,6 +73,7 @@ class ClientWorld(World, Observer):
         self.successes: dict[int, list[float]] = {}
         self.routes = FaultyRoutes(self, plan.way, self.active, self.serving)
         self.servers = Servers(self.routes, self._api_options)
+        self.servers.file_written = self.truth.cached
         self._logins: dict[str, Logins] = {}
         self.observers += [self.history, self]
 

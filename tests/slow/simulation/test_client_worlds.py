@@ -53,3 +53,13 @@ def test_shrinking_keeps_the_rule_that_was_broken():
 @pytest.mark.parametrize("option", [("--nodes", "3"), ("--faults", "crash"), ("--seconds", "5")])
 def test_options_of_the_other_worlds_are_refused(option):
     assert main(["--clients", "--seed", "0", *option], StringIO()) == EXIT_USAGE
+
+
+def test_programs_restart_with_their_cache_in_an_outage_and_catch_up():
+    faults = (Fault(15, "kill", 9, 0, 0), Fault(32, "restore", 3, None, 0))
+    jobs = (Job(0, "count"), *(Job(program, "cache") for program in range(PROGRAMS_COUNT)))
+
+    result = run(Plan(0, 1, "all", faults, jobs))
+
+    assert result.rule == "", f"{result.last_events}\n{result.detail}"
+    assert {"a mirror began with its cache", "a mirror has caught up from its cache"} <= set(result.marks)

@@ -1,0 +1,60 @@
+"""Programs that start again and again with the cache of a mirror. All of them share its files."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from dataclasses import dataclass, field
+from random import Random
+
+from hraft.client.errors import InvalidSettings
+from hraft.client.follower import Follower
+from hraft.client.mirror import Mirror, TypedMirror
+from hraft.simulation.clients.history import DATA
+from hraft.simulation.clients.jobs import cancelled_after
+from hraft.simulation.clients.program import Program
+from hraft.simulation.clients.truth import COUNTERS
+from hraft.simulation.trace import Violation
+
+_RULE = "a mirror with a cache only shows states that existed, from that of its file on"
+_PLAIN, _TYPED = "/plain.cache", "/typed.cache"
+
+
+@dataclass(frozen=True)
+class _Settings:
+    counter: dict[str, int] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        if sum(self.counter.values()) % 3 == 1:
+            raise ValueError("a third of all states is wrong")
+
+
+async def cache(program: Program, random: Random) -> None:
+    """Start a mirror, look at it for a few seconds, and end it."""
+    client, world = program.client, program.world
+    path = random.choice((_PLAIN, _TYPED))
+    mirror = client.mirror(DATA, cache=path) if path == _PLAIN else client.mirror(DATA, model=_Settings, cache=path)
+    assert mirror._cache is not None
+    position = world.truth.cached_position(mirror._cache.path)
+    with suppress(InvalidSettings), cancelled_after(program, random.choice((None, None, None, 0.03, 2.0))):
+        async with mirror:
+            began_with_cache = not mirror._has_read
+            world.marks["a mirror began with its cache"] += began_with_cache
+            if isinstance(mirror, TypedMirror):
+                world.marks["a cache has replaced a wrong state"] += mirror.error is not None
+            for _ in range(random.randint(1, 8)):
+                position = _shown(program, mirror, position)
+                await asyncio.sleep(1)
+            world.marks["a mirror has caught up from its cache"] += began_with_cache and mirror._has_read
+
+
+def _shown(program: Program, mirror: Follower, position: int) -> int:
+    """Return the first state from `position` on that the mirror shows."""
+    if isinstance(mirror, Mirror):
+        return program.world.truth.shown(_RULE, program.name, mirror.values(), position)
+    assert isinstance(mirror, TypedMirror)
+    shown = {COUNTERS + name.encode(): b"%d" % number for name, number in mirror.value.counter.items()}
+    for place, state in enumerate(program.world.history.states[position:], position):
+        if shown == {key: record.value for key, record in state.records.items() if key.startswith(COUNTERS)}:
+            return place
+    raise Violation(_RULE, f"{program.name} sees {mirror.value}")
