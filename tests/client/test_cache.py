@@ -6,6 +6,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 import pytest
+from twisted.internet.defer import Deferred
 
 from hraft.client import cache, cache_format
 from hraft.client.errors import InvalidSettings, LoginNeeded, Unavailable
@@ -251,6 +252,13 @@ class WritingTests(CacheTestCase):
         settings.close()
         self.assertEqual({"size": "2"}, self.cached())
 
+    def test_keys_that_are_not_converted_yet_are_not_kept(self):
+        settings = self.begun(model=Settings)
+        settings._rests_until = 10
+        self.put("wrong")
+        settings.close()
+        self.assertEqual("1", self.cached_size())
+
     def test_a_deleted_key_leaves_the_file(self):
         self.begun()
         self.cluster.apply(Delete(b"web/size"))
@@ -273,20 +281,33 @@ class WritingTests(CacheTestCase):
         lagging.close()
         self.assertEqual("3", self.cached_size())
 
+    def delay_next_response(self):
+        """Return a function that delivers it."""
+        late, responses = Deferred(), []
+        self.cluster.faults.append(lambda received: responses.append(self.cluster.answer(received)) or late)
+        return lambda: late.callback(responses[0])
+
+    def test_a_reading_from_before_the_file_was_seen_does_not_make_it_obsolete(self):
+        lagging = self.lagging()
+        self.cluster.advance(cache.PAUSE_SECONDS - 0.05)
+        respond = self.delay_next_response()
+        syncing = self.begin(lagging.sync())
+        self.put("3")
+        self.begun().close()
+        self.cluster.advance(0.1)
+        respond()
+        self.successResultOf(syncing)
+        lagging.close()
+        self.assertEqual("3", self.cached_size())
+
     def test_a_slow_first_reading_does_not_put_the_file_back(self):
         self.begun().close()
-        late, responses = self.client._caller.driver.latch(), []
-
-        async def respond():
-            await late.wait(1)
-            return responses[0]
-
-        self.cluster.faults.append(lambda received: responses.append(self.cluster.answer(received)) or self.begin(respond()))
+        respond = self.delay_next_response()
         starting = self.begin(self.mirror().__aenter__())
         self.put("2")
         self.begun().close()
         with patch("tests.support.fake_cluster.Stream.go_on"):
-            late.set()
+            respond()
         self.assertEqual({"size": "1"}, texts(self.successResultOf(starting)))
         self.assertEqual("2", self.cached_size())
 
