@@ -78,7 +78,8 @@ def _read(path: str) -> bytes | None:
 @contextmanager
 def _created(path: str, flags: int = 0) -> Iterator[int]:
     """Open a file without a buffer, which a forked child could flush again."""
-    descriptor = os.open(path, _FLAGS | flags, _MODE)
+    with delaying_forks(PATIENCE_SECONDS):
+        descriptor = os.open(path, _FLAGS | flags, _MODE)
     try:
         if hasattr(os, "fchmod"):
             with suppress(OSError):  # The umask may have removed bits. Some file systems have no modes.

@@ -1,6 +1,7 @@
 """Takes the threads of a BlockingClient through all that they do, and prints the work that a fork could have met half done.
 
-It runs in a new interpreter, where nothing is imported yet. Its argument is the kind of model. It damages HRAFT_CACERT.
+It runs in a new interpreter, where nothing is imported yet. Its arguments are the kind of model and the path of a cache.
+It damages HRAFT_CACERT.
 """
 
 import json
@@ -18,7 +19,7 @@ may_import = False
 
 
 def note(what):
-    awaited = [thread for thread, _ in forks._work.copy().values()]
+    awaited = [thread for thread, *_ in forks._work.copy().values()]
     if threading.current_thread().name.startswith("hraft") and threading.get_ident() not in awaited:
         found.add(f"{what} does not delay a fork")
 
@@ -100,7 +101,7 @@ threading.setprofile(profile)
 sys.stderr = Errors()
 try:
     client, writer = BlockingClient(), BlockingClient()
-    settings = client.mirror("web/", model=Settings, on_change=fail)
+    settings = client.mirror("web/", model=Settings, on_change=fail, cache=sys.argv[2])
     assert 7 == settings.value.page_size
     for wrong, reason in (("many", "page_size"), ("13", "unlucky")):
         writer.put("web/page_size", wrong)

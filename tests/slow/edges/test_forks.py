@@ -28,7 +28,8 @@ def test_threads_do_nothing_that_a_child_could_inherit_half_done(cluster, model,
     environment = start_node(cluster, has_tls)
     if has_tls:
         environment["HRAFT_CACERT"] = str(shutil.copy(environment["HRAFT_CACERT"], cluster.folder))
-    assert [] == json.loads(output_of(Path(__file__).with_name("forking_program.py"), model, environment=environment))
+    program = Path(__file__).with_name("forking_program.py")
+    assert [] == json.loads(output_of(program, model, cluster.folder / "cache", environment=environment))
 
 
 @needs_library("gunicorn")
