@@ -191,6 +191,16 @@ async def changes_of(session: Session, client: Client, puts: Sequence[Put]) -> l
     return changes
 
 
+async def first_with_value(client: Client, keys: Sequence[bytes]) -> bytes | None:
+    """Return the first of these keys that exists and is not empty."""
+    for batch in batches([Put(key, b"") for key in keys]):
+        each = [Txn([Compare(put.key).version > 0, Compare(put.key).value != b""]) for put in batch]
+        for put, done in zip(batch, (await client.txn(then=each)).results, strict=True):
+            if isinstance(done, TxnDone) and done.succeeded:
+                return to_bytes(put.key)
+    return None
+
+
 async def check_permissions(session: Session, client: Client, puts: Sequence[Put]) -> None:
     """Raise Forbidden unless the user may write all keys. A node also checks the branch that it does not execute."""
     if session.credentials is None and session.cert is None:

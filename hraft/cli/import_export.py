@@ -9,8 +9,8 @@ from typing import IO, TYPE_CHECKING
 
 import click
 
-from hraft.cli.bulk_write import changes_of, check_sizes, write_keys
-from hraft.cli.key_files.entries import Warn
+from hraft.cli.bulk_write import changes_of, check_sizes, first_with_value, write_keys
+from hraft.cli.key_files.entries import Incomplete, Omitted, Warn, quoted
 from hraft.cli.key_files.formats import READERS, WRITERS, file_of, read_keys
 from hraft.cli.keys import bytes_of, read_input
 from hraft.cli.prefix_import import PrefixImport
@@ -64,6 +64,9 @@ def import_keys(
             model.check(values)  # The file must be complete, so its errors need no node.
         except ValueError as error:
             session.fail(error)
+    omitted = [key for key, value in values.items() if isinstance(value, Omitted)]
+    if omitted and (key := session.run(partial(first_with_value, keys=omitted))) is not None:
+        raise click.UsageError(f"the file has no values, and would empty {quoted(key)}; run `etcdctl get` without --keys-only")
     whole = PrefixImport(session, bytes_of(prefix), values, is_pruning, model, warn) if is_pruning or model else None
     if is_dry_run:
         changes, deletions = session.run(whole.plan)[:2] if whole else (session.run(partial(changes_of, session, puts=puts)), [])
@@ -97,11 +100,17 @@ def _read_file(
 ) -> dict[bytes, bytes]:
     """Return the keys of the file with the prefix, and their values."""
     name = str(getattr(file, "name", "stdin"))
+
+    def warn_of_file(text: str) -> None:
+        if is_pruning and isinstance(text, Incomplete):
+            raise ValueError(f"--prune would delete the keys that it lacks: {text}")
+        warn(f"{name}: {text}")
+
     try:
         data = read_input(file)
-        if is_pruning and not data.strip():
-            raise ValueError("it is empty, so --prune would delete all keys; if you want that, write a comment into it")
-        found = read_keys(data, name, kind, lambda text: warn(f"{name}: {text}"), model.key_for_variable if model else None)
+        found = read_keys(data, name, kind, warn_of_file, model.key_for_variable if model else None)
+        if is_pruning and not found and data.strip() != b"{}" and b"#" not in data:
+            raise ValueError("it is empty, so --prune would delete all keys; if you want that, import {} as JSON")
         values = {bytes_of(prefix) + key: value for key, value in found.items()}
         check_sizes([Put(key, value) for key, value in values.items()])
     except ValueError as error:

@@ -270,3 +270,42 @@ def test_the_example_of_the_manual(node, directory):
     (directory / "prod.toml").write_text(blocks["toml"])
     command, _, expected = blocks["console"].partition("\n")
     assert expected == run(node, *command.split()[2:])[0].stderr
+
+
+# --- the output of other stores ---------------------------------------------------------------------
+
+ETCD_HEADER = {"header": {"cluster_id": 1, "revision": 2}}
+#: The keys name and verify.
+WITHOUT_VALUES = {**ETCD_HEADER, "kvs": [{"key": "bmFtZQ=="}, {"key": "dmVyaWZ5"}], "count": 2}
+
+
+@pytest.mark.parametrize("words", [("--prefix", "p/"), ("--prefix", "p/", "--dry-run"), PRUNE, MODEL])
+def test_output_of_etcd_without_values_blanks_no_key(node, words):
+    node.set({"p/verify": "SECRET"})
+    result, _ = node.imports(WITHOUT_VALUES, *words)
+    assert 2 == result.exit_code
+    assert "would empty 'p/verify'" in result.stderr
+    assert {"p/verify": "SECRET"} == node.values("p/")
+
+
+def test_output_of_etcd_without_values_is_imported_if_no_value_is_lost(node):
+    node.set({"p/name": "", "p/other": "1"})
+    node.imports(WITHOUT_VALUES, "--prefix", "p/")
+    assert {"p/name": "", "p/other": "1", "p/verify": ""} == node.values("p/")
+
+
+def test_output_of_etcd_with_a_value_can_empty_another_key(node):
+    node.set({"p/name": "a"})
+    node.imports({**WITHOUT_VALUES, "kvs": [{"key": "bmFtZQ=="}, {"key": "dmVyaWZ5", "value": "MQ=="}]}, "--prefix", "p/")
+    assert {"p/name": "", "p/verify": "1"} == node.values("p/")
+
+
+@pytest.mark.parametrize(
+    "output",
+    [[], ETCD_HEADER, {**ETCD_HEADER, "kvs": [{"key": "YQ==", "value": "MQ=="}], "count": 2}],
+    ids=["no keys of Consul", "no keys of etcd", "--limit of etcd"],
+)
+def test_pruning_refuses_output_that_lacks_keys(node, output):
+    node.set({"p/old": "1"})
+    assert 2 == node.imports(output, *PRUNE)[0].exit_code
+    assert {"p/old": "1"} == node.values("p/")

@@ -11,6 +11,14 @@ Entry: TypeAlias = tuple[bytes, bytes, str]
 Warn: TypeAlias = Callable[[str], None]
 
 
+class Omitted(bytes):
+    """An empty value in a file that cannot tell it from one that was left out."""
+
+
+class Incomplete(str):
+    """A warning that the file has only a part of the keys of its source."""
+
+
 def quoted(key: str | bytes) -> str:
     """Return the beginning of a key for a message."""
     return repr((key if isinstance(key, str) else key.decode("utf-8", "replace"))[:80])

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from hraft.cli.key_files.entries import Entry, Warn, quoted
+from hraft.cli.key_files.entries import Entry, Incomplete, Omitted, Warn, quoted
 
 
 class _ConsulPair(msgspec.Struct, frozen=True):
@@ -55,12 +55,13 @@ def read_etcd(text: str, warn: Warn) -> Iterator[Entry]:
         raise ValueError(f"it is not the output of `etcdctl get -w json`: {error}") from error
     if found.count and not found.kvs:
         raise ValueError("it has no keys; run `etcdctl get` without --count-only")
-    if found.kvs and not any(pair.value for pair in found.kvs):  # etcd omits empty values, so the output cannot tell.
+    has_values = any(pair.value for pair in found.kvs)
+    if found.kvs and not has_values:  # etcd omits empty values, so the output cannot tell.
         warn("all values are empty; if they should not be, run `etcdctl get` without --keys-only, and import that")
     if found.count > len(found.kvs):
-        warn(f"it has only {len(found.kvs)} of {found.count} keys; run `etcdctl get` without --limit to get all")
+        warn(Incomplete(f"it has only {len(found.kvs)} of {found.count} keys; run `etcdctl get` without --limit to get all"))
     if expiring := [pair.key for pair in found.kvs if pair.lease]:
         warn(f"{len(expiring)} keys with a lease are left out, such as {quoted(expiring[0])}; `hraft import-etcd` copies them")
     for number, pair in enumerate(found.kvs, 1):
         if not pair.lease:
-            yield pair.key, pair.value, f"item {number}"
+            yield pair.key, pair.value if has_values else Omitted(), f"item {number}"
