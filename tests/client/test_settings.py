@@ -15,6 +15,7 @@ from pydantic.alias_generators import to_camel
 
 from hraft import InvalidSettings
 from hraft.client.settings import SettingsReader
+from hraft.client.settings.documents import Document
 
 
 def a_dataclass(**fields):
@@ -120,6 +121,7 @@ def test_nesting(define):
 
 def test_constraints_and_other_names():
     """Keys have the names that the model has in documents."""
+
     class Struct(msgspec.Struct, rename="kebab"):
         page_size: Annotated[int, msgspec.Meta(gt=0)]
 
@@ -331,7 +333,7 @@ def test_a_model_of_pydantic_1_is_named():
         SettingsReader(type("Old", (type("BaseModel", (), {"__module__": "pydantic.v1.main"}),), {}), "")
 
 
-def test_a_reason_loses_only_the_value():
+def test_a_reason_loses_only_values_and_quotations_of_the_program():
     def check(rate):
         raise ValueError(f"write a 'share' such as 0.19, and not {rate:g}")
 
@@ -339,7 +341,7 @@ def test_a_reason_loses_only_the_value():
     url, rate = SettingsReader(model, "web/").check({"url": b"mysql://ann:hunter2@db/", "rate": b"19"}).errors
     assert "'postgres'" in url.reason
     assert "hunter2" not in url.reason
-    assert rate.reason.endswith("write a 'share' such as 0.19, and not ...")
+    assert rate.reason.endswith("write a ... such as 0.19, and not ...")
 
 
 def test_the_tag_of_a_union_is_no_folder():
@@ -380,3 +382,48 @@ def test_variables_become_the_keys_of_fields():
     reader = SettingsReader(a_pydantic_model(db=Db, page_size=(int, pydantic.Field(alias="pageSize")), flags=dict[str, bool]), "")
     variables = ["PAGE_SIZE", "DB__HOST", "FLAGS__DARK", "OTHER"]
     assert ["pageSize", "db/host", "flags/dark", "other"] == list(map(reader.key_for_variable, variables))
+
+
+@dataclasses.dataclass
+class PooledDb(Db):
+    port: int = 6432
+
+
+@pytest.mark.parametrize("factory", [PooledDb, lambda: PooledDb()])
+def test_a_default_of_a_subclass_keeps_its_values(factory):
+    model = a_dataclass(db=(Db, dataclasses.field(default_factory=factory)))
+    assert Db("prod", 6432, "postgres://prod:6432") == read(model, {"db/host": "prod"}).db
+
+
+def test_a_class_as_the_factory_decides_a_union_without_its_tag():
+    redis = msgspec.defstruct("Redis", [("size", int, 10)], tag="redis")
+    memory = msgspec.defstruct("Memory", [("size", int, 10)], tag="memory")
+    model = a_struct(cache=(redis | memory, msgspec.field(default_factory=memory)))
+    assert memory(5) == read(model, {"cache/size": "5"}).cache
+
+
+def test_a_reason_quotes_no_secret_that_is_not_in_a_key():
+    """It may be from the environment, or decoded from a URL."""
+
+    def refuse(url):
+        raise ValueError("the password 'hunter@22' is too short")
+
+    error = read(a_pydantic_model(url=Annotated[str, pydantic.AfterValidator(refuse)]), {"url": "a:hunter%4022"})
+    assert "hunter" not in str(error)
+
+
+class Left(pydantic.BaseModel):
+    inner: "Left | Right | None" = None
+
+
+class Right(pydantic.BaseModel):
+    inner: "Left | Right | None" = None
+    size: int = 0
+
+
+def test_the_work_for_nested_unions_is_not_exponential(monkeypatch):
+    folders, below = [], Document._below
+    monkeypatch.setattr(Document, "_below", lambda self, *rest: folders.append(rest[1]) or below(self, *rest))
+    depth = 6
+    assert isinstance(read(Left, {"inner/" * depth + "size": "1"}), Left)
+    assert len(folders) < 4 * depth**2

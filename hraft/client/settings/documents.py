@@ -34,7 +34,7 @@ class Knowledge:
         # By identity, because `int | str` equals `str | int`, and some annotations cannot be hashed.
         self._spellings: dict[int, tuple[Any, Spelling]] = {}
         self._defaults: dict[int, tuple[Field, object]] = {}
-        self._arguments: dict[int, tuple[object, dict[str, object]]] = {}
+        self._arguments: dict[tuple[int, type], tuple[object, dict[str, object]]] = {}
 
     def spelling(self, annotation: Any) -> Spelling:
         if id(annotation) not in self._spellings:
@@ -44,17 +44,17 @@ class Knowledge:
     def default(self, field: Field) -> object:
         """Return the default of a field, or MISSING if it has none, or one that sets nothing."""
         if id(field) not in self._defaults:
-            default = field.default
-            if field.default_factory is not None and not isinstance(field.default_factory, type):
+            default, factory = field.default, field.default_factory
+            if factory is not None and self.spelling(field.annotation).containers != [factory]:
                 with suppress(TypeError):  # A factory of pydantic may need the other fields.
-                    default = field.default_factory()
+                    default = factory()
             self._defaults[id(field)] = field, default
         return self._defaults[id(field)][1]
 
-    def arguments(self, default: object) -> dict[str, object]:
-        if id(default) not in self._arguments:
-            self._arguments[id(default)] = default, arguments_of(default)
-        return self._arguments[id(default)][1]
+    def arguments(self, default: object, model: type) -> dict[str, object]:
+        if (id(default), model) not in self._arguments:
+            self._arguments[id(default), model] = default, arguments_of(default, model)
+        return self._arguments[id(default), model][1]
 
 
 class _Place(NamedTuple):
@@ -77,6 +77,8 @@ class Document:
     def __init__(self, knowledge: Knowledge, respelled: Collection[str] = ()) -> None:
         self._knowledge = knowledge
         self._respelled = respelled
+        #: The results of `_tried`. Trials share them, or each level of nested unions would multiply the work.
+        self._choices: dict[tuple[int, str, type, str], tuple[Any, set[str]]] = {}
         self.content: object = None
         self.used: set[str] = set()
         #: The names of the fields in each folder that a model was read from, and the folders of mappings.
@@ -139,16 +141,27 @@ class Document:
 
         if (tagged := self._tagged(containers, tag)) is not None:
             return tagged
+        question = id(containers), folder, type(place.default()), repr(given)
+        if question not in self._choices:
+            self._choices[question] = self._tried(containers, folder, values, place, given)
+        chosen, undecided = self._choices[question]
+        self.undecided |= undecided
+        return chosen
+
+    def _tried(
+        self, containers: list[Any], folder: str, values: Values, place: _Place, given: Mapping[str, object]
+    ) -> tuple[Any, set[str]]:
+        """Return the container that takes the most keys, and those keys if another one reads them differently."""
         default = place.default()
         trials = []
         for container in sorted(containers, key=lambda kind: kind is not type(default)):
             trial = Document(self._knowledge, self._respelled)
+            trial._choices = self._choices
             trial.content = trial._below(container, folder, values, place._replace(default=lambda: MISSING), given)
             trials.append((container, trial))
         chosen, best = max(trials, key=lambda each: len(each[1].used))
-        if any(trial.used == best.used and repr(trial.content) != repr(best.content) for _, trial in trials):
-            self.undecided.update(best.used)
-        return chosen
+        is_undecided = any(trial.used == best.used and repr(trial.content) != repr(best.content) for _, trial in trials)
+        return chosen, best.used if is_undecided else set()
 
     def _tagged(self, containers: list[Any], read: Callable[[str, Spelling], object]) -> Any:
         """Return the model whose tag or fields with fixed values are those that `read` returns, or None."""
@@ -193,7 +206,7 @@ class Document:
             document[tag[0]] = Spelling(Literal[tag[1]]).read(values[tag[0]]) if tag[0] in values else tag[1]
             self.used.add(folder + tag[0])
         default = place.default()
-        arguments = self._knowledge.arguments(default) if type(default) is model and is_model(model) else {}
+        arguments = self._knowledge.arguments(default, model) if is_model(model) and isinstance(default, model) else {}
         for field in fields_of(model):
             spelling, first = self._knowledge.spelling(field.annotation), field.names[0]
 

@@ -206,15 +206,14 @@ def _validated(model: Any, document: object) -> Any:
 # --- defaults ---------------------------------------------------------------------------------------
 
 
-def arguments_of(instance: Any) -> dict[str, object]:
+def arguments_of(instance: Any, model: Any) -> dict[str, object]:
     """Return the fields that were passed to create an instance, by their usual name: only `port` for `Db(port=6432)`.
 
     The others come from defaults, validators or the environment, and may depend on the fields that keys replace. An instance
     does not remember its arguments, so these are the fewest that give the same instance again. The value is MISSING for one that
-    was changed by a validator, and so cannot be passed again.
+    was changed by a validator, and so cannot be passed again. `model` is the class of the instance, or a base of it.
     """
-    model: Any = type(instance)
-    passed = getattr(instance, "model_fields_set", None)
+    passed = getattr(instance, "model_fields_set", None) if type(instance) is model else None
     fields = [field for field in fields_of(model) if passed is None or field.attribute in passed]
 
     def differing(given: list[Field]) -> list[Field]:

@@ -159,7 +159,7 @@ class SettingsReader(Generic[Model]):
 
 
 def _plain(name: str) -> str:
-    return re.sub(r"[-_]", "", name.lower())
+    return name.lower().replace("-", "").replace("_", "")
 
 
 def _most_similar(name: str, names: list[str], ratio: float) -> str | None:

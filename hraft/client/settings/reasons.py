@@ -117,22 +117,20 @@ def _of_program(error: Exception, path: tuple[str, ...]) -> Mismatch:
 
 
 def without_values(reason: str, values: Mapping[str, bytes], suspects: Collection[str]) -> str:
-    """Remove what may be a secret from a message: the values of the keys, and quotations of parts of them."""
+    """Remove what may be a secret from a message: the values of the keys, and all quotations.
+
+    A quotation can be a secret that no key has in this form, such as one from the environment.
+    """
     texts = {
         text
         for name, value in values.items()
         for text in _texts(value)
         if len(text) >= (1 if name in suspects else _SECRET_CHARACTERS_COUNT)
     }
-    everything = "\n".join(f"{text}\n{text!r}\n{text.encode('utf-8', 'replace')!r}" for text in texts).lower()
     for text in sorted((text for text in texts if text.lower() in reason.lower()), key=len, reverse=True):
         # The 19 in 0.19 is a part of another number.
         reason = re.sub(rf"(?<!\w)(?<!\d\.){re.escape(text)}(?!\w|\.\d)", "...", reason, flags=re.IGNORECASE)
-
-    def quotation(found: re.Match[str]) -> str:
-        return "..." if "..." in found[2] or found[2].lower() in everything else found[0]
-
-    return " ".join(re.sub(r"""(?<!\w)b?(['"])(.*?)\1(?!\w)""", quotation, reason, flags=re.DOTALL).split())
+    return " ".join(re.sub(r"""(?<!\w)b?(['"]).*?\1(?!\w)""", "...", reason, flags=re.DOTALL).split())
 
 
 def _texts(value: bytes) -> Iterator[str]:
