@@ -25,7 +25,7 @@ def lease() -> None:
 @click.argument("ttl", type=WholeSeconds(min=1))
 @pass_session
 def grant(session: Session, ttl: int) -> None:
-    """Grant a lease with a lifetime of TTL, such as 60 (seconds) or 5m, and print its id."""
+    """Grant a lease for TTL, such as 60 or 5m, and print its id."""
 
     async def body(client: Client) -> Any:
         return await client.lease(ttl)

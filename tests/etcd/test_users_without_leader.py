@@ -62,7 +62,9 @@ class HttpTests(SynchronousTestCase):
         answered = set()
         for example in EXAMPLES:
             reply = self.site.ask(example.method, example.target, example.body, "admin")
-            if reply.status == 503:
+            if example.target == "/v1/batch":
+                self.assertEqual(["no_leader"], [part["body"]["code"] for part in reply.json()["responses"]])
+            elif reply.status == 503:
                 self.assertEqual("no_leader", reply.json()["code"], example)
                 self.assertEqual(None if example.method == "GET" else "not done", reply.json().get("outcome"), example)
             elif (
