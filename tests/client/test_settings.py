@@ -427,3 +427,12 @@ def test_the_work_for_nested_unions_is_not_exponential(monkeypatch):
     depth = 6
     assert isinstance(read(Left, {"inner/" * depth + "size": "1"}), Left)
     assert len(folders) < 4 * depth**2
+
+
+@pytest.mark.parametrize("discriminator", ["kind", None])
+def test_the_default_provides_the_tag_of_a_pydantic_union(discriminator):
+    disk = a_pydantic_model(kind=(Literal["disk"], "disk"), size=(int, 1))
+    memory = a_pydantic_model(kind=(Literal["memory"], "memory"), size=(int, 1))
+    model = a_pydantic_model(store=(disk | memory, pydantic.Field(memory(), discriminator=discriminator)))
+    assert memory(size=2) == read(model, {"store/size": "2"}).store
+    assert disk(size=2) == read(model, {"store/kind": "disk", "store/size": "2"}).store

@@ -122,7 +122,13 @@ class Document:
             place = place._replace(default=lambda: MISSING)
         folder, given = f"{place.key}/", found if isinstance(found, dict) else {}
         container = containers[0] if len(containers) == 1 else self._choose(containers, folder, below, place, given)
-        return self._below(container, folder, below, place, given)
+        document = self._below(container, folder, below, place, given)
+        if len(containers) > 1 and is_pydantic(container) and isinstance(default := place.default(), container):
+            # pydantic chooses among the models again, and needs the tag for that.
+            for field in fields_of(container):
+                if get_origin(field.annotation) is Literal and document.keys().isdisjoint(field.names):
+                    document[field.names[0]] = getattr(default, field.attribute)
+        return document
 
     def _note(self, spelling: Spelling, key: str, own: bytes, found: object) -> None:
         self.used.add(key)
@@ -176,7 +182,9 @@ class Document:
                 return model
         return None
 
-    def _below(self, container: Any, folder: str, values: Values, place: _Place, given: Mapping[str, object] = {}) -> object:
+    def _below(
+        self, container: Any, folder: str, values: Values, place: _Place, given: Mapping[str, object] = {}
+    ) -> dict[str, object]:
         """Return the document of a model or a mapping from the keys in its folder. `given` is the JSON of its own key."""
         document = self._adjusted_entries(container, place, given)
         if has_fields(container):
@@ -199,7 +207,7 @@ class Document:
             if item is not MISSING:
                 document[name] = item
 
-    def _model(self, model: Any, folder: str, values: Values, place: _Place, document: dict[str, object]) -> object:
+    def _model(self, model: Any, folder: str, values: Values, place: _Place, document: dict[str, object]) -> dict[str, object]:
         is_in_pydantic = place.is_in_pydantic or is_pydantic(model)
         names = self.fields[folder] = [name for field in fields_of(model) for name in field.names]
         if (tag := tag_of(model)) is not None and tag[0] not in document:
