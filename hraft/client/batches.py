@@ -27,7 +27,7 @@ CLIENT_BATCH_REQUESTS_COUNT = 32
 #: Nodes let larger requests wait for each other, and their batch would wait with them.
 _BODY_BYTES = 1023
 #: Up to so many calls at a time travel alone. With threads, gathering a batch costs more.
-_ALONE_COUNT, _ALONE_THREADS_COUNT = 2, 8
+_ALONE_COUNT, _ALONE_THREADS_COUNT = 2, 3
 #: How long an address gets single requests after it has refused a batch: it may be upgraded, or its proxy changed.
 _REFUSED_SECONDS = 60.0
 #: How long reads travel alone after a value was too large for a batch, and had to be read twice.
@@ -143,7 +143,12 @@ class Batches:
     async def _gather(self, call: object, kind: _Kind, batch: _Batch) -> bool:
         """Let the calls that can run now join a new batch, and send it. Return False if none has joined."""
         try:
-            await self._driver.let_others_run()
+            requests_count = 0
+            # Threads take their steps one after the other, so wait as long as more of them join.
+            while requests_count < (requests_count := len(batch.requests)) < CLIENT_BATCH_REQUESTS_COUNT:
+                await self._driver.let_others_run()
+                if not self._driver.is_blocking:
+                    break
         except BaseException:
             del batch.requests[call]
             self._leave(kind, batch)
