@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from hraft.client.cache import Pairs, State
 from hraft.client.calls import Calls
 from hraft.client.change_queue import merged
+from hraft.client.clusters import has_same_ids
 from hraft.client.errors import InvalidSettings
 from hraft.client.follower import NOT_BEGUN, Follower, OnChange, difference
 from hraft.client.results import Event, KeyValue
@@ -145,8 +146,10 @@ class TypedMirror(Follower, Generic[T]):
         if is_behind or self._driver.seconds() < self._rests_until:
             return state.position.revision, []
         shown = self._convert()
-        if self._good is None and self._cached is not None and self._adopt(self._cached) is None:
-            self._withheld = difference(self._cached.pairs, state.pairs, state.position.revision)
+        cached = self._cached if self._good is None else None
+        # The file may have been left by a program that used another cluster, such as that for tests.
+        if cached is not None and has_same_ids(cached.position.cluster, state.position.cluster) and self._adopt(cached) is None:
+            self._withheld = difference(cached.pairs, state.pairs, state.position.revision)
         return shown
 
     def _show_all(self) -> None:

@@ -141,6 +141,11 @@ class StartTests(CacheTestCase):
         self.put("2")
         self.assertEqual([("1", "2")], [(event.previous.text, event.record.text) for event in changes[0].events])
 
+    def test_the_file_of_another_cluster_does_not_replace_a_wrong_value(self):
+        self.put("wrong")
+        self.name_cluster("b" * 32)
+        self.fails(InvalidSettings, self.mirror(model=Settings).__aenter__())
+
     def test_a_wrong_value_in_both_places_is_raised(self):
         self.put("wrong")
         self.begun().close()

@@ -10,6 +10,7 @@ from typing import Annotated, Final, Literal, TypedDict
 
 import msgspec
 import pydantic
+import pydantic_settings
 import pytest
 from pydantic.alias_generators import to_camel
 
@@ -263,6 +264,27 @@ def test_a_default_keeps_only_its_arguments(factory, port):
         a_pydantic_model(db=(Db, pydantic.Field(default_factory=factory))),
     ):
         assert Db("prod", port, f"postgres://prod:{port}") == read(model, {"db/host": "prod"}).db
+
+
+def test_an_argument_of_a_default_wins_over_the_environment_of_its_own_class(monkeypatch):
+    class Pool(pydantic_settings.BaseSettings):
+        host: str = ""
+        port: int = 5432
+
+    monkeypatch.setenv("PORT", "80")
+    assert 6432 == read(a_pydantic_model(db=(Pool, Pool(port=6432))), {"db/host": "a"}).db.port
+
+
+def test_an_entry_with_a_slash_may_be_none_in_place_of_a_model():
+    model = a_dataclass(pages=dict[str, Db | None])
+    keys = {"pages//about": "null", "pages/text/html": "null", "pages/a/port": "1", "pages/a/later": "null"}
+    assert {"/about": None, "text/html": None, "a": Db(port=1)} == read(model, keys).pages
+
+
+def test_a_default_may_contain_nan():
+    inner = a_dataclass(name=(str, ""), rate=(float, 1.0))
+    model = a_dataclass(tax=(inner, dataclasses.field(default_factory=lambda: inner(rate=float("nan")))))
+    assert "nan" == str(read(model, {"tax/name": "a"}).tax.rate)
 
 
 def test_no_output_of_a_validator_is_validated_again():

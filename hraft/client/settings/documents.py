@@ -166,7 +166,8 @@ class Document:
             trial.content = trial._below(container, folder, values, place._replace(default=lambda: MISSING), given)
             trials.append((container, trial))
         chosen, best = max(trials, key=lambda each: len(each[1].used))
-        is_undecided = any(trial.used == best.used and repr(trial.content) != repr(best.content) for _, trial in trials)
+        reading = repr(best.content), best.only_text
+        is_undecided = any(trial.used == best.used and (repr(trial.content), trial.only_text) != reading for _, trial in trials)
         return chosen, best.used if is_undecided else set()
 
     def _tagged(self, containers: list[Any], read: Callable[[str, Spelling], object]) -> Any:
@@ -198,6 +199,8 @@ class Document:
         groups: dict[str, dict[str, bytes]] = {}
         for key, value in values.items():
             name, slash, rest = key.partition("/") if spelling.containers else (key, "", "")
+            if slash and value == b"null" and _is_null_entry(spelling, name, values):
+                name, slash = key, ""
             if name or not slash:
                 groups.setdefault(name, {}).update({rest: value} if slash else {})
             if "/" in key and (spelling.is_any or (spelling.containers and len(spelling.kinds) > len(spelling.containers))):
@@ -235,7 +238,8 @@ class Document:
                     document[name] = item
             if any(name in document for name in field.names):
                 continue
-            if first in arguments and not environment():
+            outer = (each for each in place.environment() if isinstance(each, Mapping))
+            if first in arguments and not any(name in each for each in outer for name in field.names):
                 if arguments[first] is MISSING:
                     self.needed.append(inner.key)
                 else:
@@ -299,3 +303,12 @@ def _item_annotations(kind: Any, items_count: int) -> Sequence[Any]:
     if is_class(get_origin(kind) or kind, tuple) and Ellipsis not in arguments:
         return arguments if len(arguments) == items_count else [Any] * items_count
     return [arguments[0] if arguments else Any] * items_count
+
+
+def _is_null_entry(spelling: Spelling, name: str, values: Values) -> bool:
+    """Return whether a null below `name/` is an entry with a slash in its name, because there is no model at `name`."""
+    if spelling.read(b"null") is not None or not all(map(has_fields, spelling.containers)):
+        return False
+    fields = {each for model in spelling.containers for field in fields_of(model) for each in field.names}
+    below = {key.split("/")[1] for key in values if key.startswith(f"{name}/")}
+    return not name or (name not in values and fields.isdisjoint(below))

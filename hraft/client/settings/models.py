@@ -206,6 +206,10 @@ def _validated(model: Any, document: object) -> Any:
 # --- defaults ---------------------------------------------------------------------------------------
 
 
+def _is_same(one: object, other: object) -> bool:
+    return bool(one == other) or (one != one and other != other)  # nan
+
+
 def arguments_of(instance: Any, model: Any) -> dict[str, object]:
     """Return the fields that were passed to create an instance, by their usual name: only `port` for `Db(port=6432)`.
 
@@ -220,7 +224,7 @@ def arguments_of(instance: Any, model: Any) -> dict[str, object]:
         document = {field.names[0]: getattr(instance, field.attribute) for field in given}
         try:
             made = convert(model, document if is_pydantic(model) else OwnDocument(model, document))
-            return [field for field in fields if getattr(made, field.attribute) != getattr(instance, field.attribute)]
+            return [field for field in fields if not _is_same(getattr(made, field.attribute), getattr(instance, field.attribute))]
         except Exception:
             return fields
 

@@ -37,7 +37,7 @@ _EXPECTED = {
 #: The errors of pydantic itself whose message can contain the value.
 _WITH_VALUE = ("value_error", "assertion_error", "union_tag_invalid", "get_attribute_error", "iteration_error", "mapping_type")
 #: Shorter values of other keys are no secrets, and a message may contain them by chance.
-_SECRET_CHARACTERS_COUNT = 6
+_SECRET_CHARACTERS_COUNT = 4
 
 
 class Mismatch(NamedTuple):
