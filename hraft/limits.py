@@ -98,6 +98,8 @@ QUIET_REVISIONS_COUNT = 1_000_000
 BATCH_REQUESTS_COUNT = 64
 BATCH_BYTES = 512 * 1024
 BATCH_RESPONSE_BYTES = 64 * 1024
+#: The paths and queries of a batch together. A node decodes them without a pause.
+BATCH_PATHS_BYTES = 16 * 1024
 #: Open dashboard pages.
 EVENT_STREAMS_COUNT = 64
 #: Backups over HTTP at the same time.

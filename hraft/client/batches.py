@@ -12,20 +12,25 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
+from math import frexp
 from threading import get_ident
 from typing import TypeAlias
 
 import msgspec
 from msgspec import Raw, Struct
+from msgspec.structs import replace
 
 from hraft.client.driver import Driver, Latch, NoResponse, NotSent, ResponseLost, response_timeout
 from hraft.client.errors import BadResponse
-from hraft.client.messages import Request, Response
+from hraft.client.messages import Request, Response, problem_document
+from hraft.limits import BATCH_PATHS_BYTES
 
 #: With a larger batch, the client and the nodes wait for each other in turns. Smaller ones overlap.
 CLIENT_BATCH_REQUESTS_COUNT = 32
 #: Nodes let larger requests wait for each other, and their batch would wait with them.
 _BODY_BYTES = 1023
+#: The paths of a batch are limited together.
+_TARGET_BYTES = BATCH_PATHS_BYTES // CLIENT_BATCH_REQUESTS_COUNT - 1
 #: Up to so many calls at a time travel alone. With threads, gathering a batch costs more.
 _ALONE_COUNT, _ALONE_THREADS_COUNT = 2, 3
 #: How long an address gets single requests after it has refused a batch: it may be upgraded, or its proxy changed.
@@ -34,11 +39,15 @@ _REFUSED_SECONDS = 60.0
 _LARGE_VALUES_SECONDS = 10.0
 #: A batch that is still open after this time has lost its first call, for example in a fork.
 _OPEN_SECONDS = 0.5
+_CLOSED = "the client was closed"
 _PATHS = ("/v1/kv/", "/v1/increment/", "/v1/txn", "/v1/ttl/")
 
 Exchange: TypeAlias = Callable[[str, Request, float, float], Awaitable[Response]]
-#: What the requests of a batch have in common: the node, the cluster, what they wait for, and the thread of an event loop.
-_Kind: TypeAlias = "tuple[str, str | None, str, int]"
+#: What the requests of a batch have in common: the node, the cluster, what they wait for, their timeout within a factor of
+#: two, and the thread of an event loop.
+_Kind: TypeAlias = "tuple[str, str | None, str, int, int]"
+#: A request, its longest silence and its longest duration.
+_Attempt: TypeAlias = tuple[Request, float, float]
 
 
 class _Part(Struct, gc=False, omit_defaults=True):
@@ -66,8 +75,9 @@ class _Batch:
     def __init__(self, ended: Latch, opened_at: float) -> None:
         self.ended = ended
         self.opened_at = opened_at
-        #: The requests with their timeouts, and then the responses, by their calls. A call without a response goes alone.
-        self.requests: dict[object, tuple[Request, float]] = {}
+        self.is_sent = False
+        #: The requests, and then the responses, by their calls. A call without a response goes alone.
+        self.requests: dict[object, _Attempt] = {}
         self.responses: dict[object, Response] = {}
         #: The error of all calls. Until there is a result, it is that of a batch whose task was stopped.
         self.error: NoResponse | None = ResponseLost("the request was interrupted")
@@ -76,29 +86,44 @@ class _Batch:
 class Batches:
     """The batches of one client. `exchange` sends one request to one node."""
 
-    def __init__(self, driver: Driver, exchange: Exchange) -> None:
+    def __init__(self, driver: Driver, exchange: Exchange, closed: Latch, has_login: bool) -> None:
         self._driver = driver
+        self._closed = closed
+        #: The refusals by a node that its parts would get, too. Without a login, a proxy may add one on the paths that it knows.
+        self._shared_statuses = (401, 421, 429) if has_login else (421, 429)
         self._exchange = exchange
         #: With more calls in progress than this, use `send`.
         self.alone_count: float = _ALONE_THREADS_COUNT if driver.is_blocking else _ALONE_COUNT
         self._open: dict[_Kind, _Batch] = {}
-        #: The addresses that have responded to a batch.
+        #: The addresses that have responded to their last batch.
         self._proven: set[str] = set()
         #: Until when one of the others gets no batch; "" stands for all of them.
         self._alone_until: dict[str, float] = {}
         self._reads_alone_until = float("-inf")
 
-    async def send(self, call: object, url: str, request: Request, silence_seconds: float, timeout_seconds: float) -> Response:
+    async def send(self, call: object, url: str, attempt: _Attempt, deadline: float) -> Response:
         """Like `exchange`, but together with other requests if that is possible."""
-        began_at = self._driver.seconds()
-        if (kind := self._kind(url, request, began_at)) is not None:
-            response = await self._together(call, kind, request, min(silence_seconds, timeout_seconds), began_at)
-            if response is not None:
-                return response
-            timeout_seconds = max(0.001, began_at + timeout_seconds - self._driver.seconds())
-        return await self._exchange(url, request, silence_seconds, timeout_seconds)
+        (request, silence_seconds, timeout_seconds), began_at = attempt, self._driver.seconds()
+        # A batch may wait twice as long as this call would, and may not pass a proxy. There must be time for another attempt.
+        kind = self._kind(url, request, silence_seconds, began_at) if deadline - began_at > 2 * silence_seconds else None
+        if kind is None:
+            return await self._exchange(url, *attempt)
+        response = await self._together(call, kind, attempt, began_at, deadline)
+        if response is not None and response.status != 413:
+            return response
+        is_executed = response is not None and request.is_write  # Only its response did not fit.
+        timeout_seconds = max(0.001, began_at + timeout_seconds - self._driver.seconds())
+        try:
+            if self._closed.is_set():
+                raise NotSent(_CLOSED)
+            response = await self._exchange(url, request, silence_seconds, timeout_seconds)
+        except NotSent as error:
+            if is_executed:
+                raise ResponseLost(str(error), error.has_timed_out) from error
+            raise
+        return replace(response, had_unknown_outcome=True) if is_executed else response
 
-    def _kind(self, url: str, request: Request, now: float) -> _Kind | None:
+    def _kind(self, url: str, request: Request, silence_seconds: float, now: float) -> _Kind | None:
         """Return which requests this one can travel with, or None.
 
         A batch ends with its slowest request. So a read is not with a write, a stale read not with one that needs a leader, and
@@ -106,36 +131,40 @@ class Batches:
         """
         if url not in self._proven and now < max(self._alone_until.get(url, now), self._alone_until.get("", now)):
             return None
-        if request.path.endswith("/keepalive") and request.path.startswith("/v1/leases/"):
+        path, query, body = request.path, request.query, request.body or b""
+        if path.endswith("/keepalive") and path.startswith("/v1/leases/"):
             awaited = "renewal"
-        elif not request.path.startswith(_PATHS) or len(request.body or b"") > _BODY_BYTES:
+        elif not path.startswith(_PATHS) or len(body) > _BODY_BYTES or len(path) + len(query) > _TARGET_BYTES:
             return None
         elif request.is_write and request.is_repeatable:
+            # Stored values may not fit into the response, and a session does not keep many large results for a retry.
+            if "prev" in query or (path == "/v1/txn" and (b'"get"' in body or b'"prev"' in body)):
+                return None
             awaited = "write"
         elif request.method == "GET" and now >= self._reads_alone_until:
-            awaited = "?" + request.query if request.path.startswith("/v1/kv/") else "ttl"
+            awaited = "?" + query if path.startswith("/v1/kv/") else "ttl"
         else:
             return None
-        return url, request.cluster, awaited, 0 if self._driver.is_blocking else get_ident()
+        return url, request.cluster, awaited, frexp(silence_seconds)[1], 0 if self._driver.is_blocking else get_ident()
 
-    async def _together(self, call: object, kind: _Kind, request: Request, timeout_seconds: float, now: float) -> Response | None:
+    async def _together(self, call: object, kind: _Kind, attempt: _Attempt, now: float, deadline: float) -> Response | None:
         """Send a request in a batch. Return None if it has to be sent alone. Raises NotSent, ResponseLost."""
-        batch = self._open.get(kind)
+        batch, is_first = self._open.get(kind), False
         if batch is None or len(batch.requests) >= CLIENT_BATCH_REQUESTS_COUNT or now - batch.opened_at > _OPEN_SECONDS:
-            batch = _Batch(self._driver.latch(), now)
-        is_first = self._open.get(kind) is not batch
+            batch, is_first = _Batch(self._driver.latch(), now), True
         try:
-            batch.requests[call] = request, timeout_seconds
+            batch.requests[call] = attempt
             if is_first:
                 self._open[kind] = batch
                 if not await self._gather(call, kind, batch):
                     return None
-            await batch.ended.wait(timeout_seconds)
+            await batch.ended.wait(attempt[1])
+            if batch.is_sent and not batch.ended.is_set():  # Only the sender knows whether the requests have left.
+                await batch.ended.wait(max(0.0, deadline - self._driver.seconds()))
         finally:
             batch.requests.pop(call, None)  # If the call was cancelled in time, its request is not sent.
         if not batch.ended.is_set():
-            self._note_failure(kind[0])
-            raise ResponseLost(response_timeout(timeout_seconds), has_timed_out=True)
+            raise ResponseLost(response_timeout(self._driver.seconds() - now), has_timed_out=True)
         if batch.error is not None:
             raise type(batch.error)(str(batch.error), batch.error.has_timed_out)
         return batch.responses.get(call)
@@ -153,7 +182,7 @@ class Batches:
             del batch.requests[call]
             self._leave(kind, batch)
             raise
-        if len(batch.requests) == 1:
+        if len(batch.requests) == 1 or self._closed.is_set():
             self._leave(kind, batch)
             return False
         try:
@@ -177,6 +206,9 @@ class Batches:
         url, cluster, *_ = kind
         try:
             self._close(kind, batch)
+            if self._closed.is_set():
+                raise NotSent(_CLOSED)
+            batch.is_sent = True
             requests = batch.requests.copy()
             batch.responses = await self._responses(url, cluster, requests) if requests else {}
             batch.error = None
@@ -191,21 +223,23 @@ class Batches:
             batch.ended.set()
 
     def _note_failure(self, url: str) -> None:
-        """If this address has never responded to a batch, its proxy may drop them, and so may those of the other nodes."""
+        """Unless the last batch to this address has passed, its proxy may drop them, and so may those of the other nodes."""
         if url not in self._proven:
             self._alone_until[""] = self._driver.seconds() + _REFUSED_SECONDS
+        self._proven.discard(url)
 
-    async def _responses(
-        self, url: str, cluster: str | None, requests: dict[object, tuple[Request, float]]
-    ) -> dict[object, Response]:
+    async def _responses(self, url: str, cluster: str | None, requests: dict[object, _Attempt]) -> dict[object, Response]:
         parts = [
             _Part(each.method, f"{each.path}?{each.query}" if each.query else each.path, dict(each.headers), each.body or b"")
-            for each, _ in requests.values()
+            for each, _, _ in requests.values()
         ]
-        seconds = max(seconds for _, seconds in requests.values())
+        _, silences, durations = zip(*requests.values(), strict=True)
         body = msgspec.json.encode({"requests": parts})
-        response = await self._exchange(url, Request("POST", "/v1/batch", body=body, cluster=cluster), seconds, seconds)
-        if response.status >= 300:
+        request = Request("POST", "/v1/batch", body=body, cluster=cluster)
+        response = await self._exchange(url, request, max(silences), max(durations))
+        if 300 <= response.status < 400:
+            raise BadResponse(f"it has the status {response.status}")
+        if response.status >= 400:
             return dict.fromkeys(requests, response) if self._holds_for_each(response) else {}
         found = _decoder.decode(response.body).responses
         self._proven.add(url)
@@ -213,7 +247,6 @@ class Batches:
         for call, part in zip(requests, found, strict=True):
             if part.status == 413:
                 self._reads_alone_until = self._driver.seconds() + _LARGE_VALUES_SECONDS
-                continue
             if response.cluster is not None:
                 part.headers["x-hraft-cluster"] = response.cluster
             responses[call] = Response(url, part.status, part.headers, bytes(part.body) or part.body_base64)
@@ -222,11 +255,11 @@ class Batches:
     def _holds_for_each(self, refusal: Response) -> bool:
         """Return whether each request gets this error. Otherwise nothing was done, and the address does not take batches."""
         if refusal.status >= 500 or refusal.status == 408:
-            if refusal.cluster is None:
+            if refusal.cluster is None and "code" not in problem_document(refusal):
                 self._proven.discard(refusal.url)
                 self._note_failure(refusal.url)
             return True
-        if refusal.cluster is not None and refusal.status in (401, 421, 429):
+        if refusal.cluster is not None and refusal.status in self._shared_statuses:
             return True
         self._proven.discard(refusal.url)
         self._alone_until[refusal.url] = self._driver.seconds() + _REFUSED_SECONDS

@@ -75,7 +75,7 @@ class Caller:
         self._has_checked_clusters = len(endpoints) == 1
         self.response_times = ResponseTimes()
         self.calls_in_progress: set[object] = set()
-        self.batches = Batches(driver, self.exchange)
+        self.batches = Batches(driver, self.exchange, self.closed, has_login=credentials is not None)
 
     def stop_background_tasks(self) -> None:
         """Stop all watches and the renewal of leases."""
@@ -296,7 +296,9 @@ class _Call:
         self._strangers.discard(way.url)
         try:
             if len(caller.calls_in_progress) > caller.batches.alone_count:
-                response = await caller.batches.send(self, way.url, request, silence_seconds, longest_seconds)
+                response = await caller.batches.send(self, way.url, (request, silence_seconds, longest_seconds), self._deadline)
+                if response.had_unknown_outcome:
+                    self._has_unknown_outcome, response = True, replace(response, had_unknown_outcome=False)
             else:
                 response = await caller.exchange(way.url, request, silence_seconds, longest_seconds)
         except NoResponse as error:

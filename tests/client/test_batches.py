@@ -5,7 +5,11 @@ import json
 import pytest
 from twisted.internet.defer import CancelledError, Deferred, succeed
 
-from hraft import ConditionFailed, LoginNeeded, limits
+from hraft import Closed, ConditionFailed, LoginNeeded, Unavailable, limits
+from hraft.client.credentials import Credentials
+from hraft.client.driver import NotSent
+from hraft.client.errors import OutcomeUnknown
+from hraft.client.transactions import Get
 from hraft.kv.commands import Set
 from tests.client.client_cases import client_on
 from tests.support.fake_cluster import FakeCluster, Response
@@ -96,6 +100,62 @@ def test_a_response_that_is_too_large_is_fetched_alone_and_only_once_twice():
     assert 1 == len(program.batches())
 
 
+def test_long_keys_and_writes_that_return_values_travel_alone():
+    program = Program()
+    program.run([program.client.get("k" * 600) for _ in range(3)])
+    program.run([program.client.put("a", "", want_previous=True) for _ in range(3)])
+    program.run([program.client.txn([], [Get("a")]) for _ in range(3)])
+    assert [] == program.batches()
+
+
+@pytest.mark.parametrize("then", ["nothing", "expiry", "outage"])
+def test_a_write_whose_response_did_not_fit_is_done_once_and_never_called_undone(then, monkeypatch):
+    program = Program()
+    cluster = program.cluster
+    monkeypatch.setattr(limits, "BATCH_RESPONSE_BYTES", 0)
+
+    def answer(received):
+        response = cluster.answer(received)
+        if then == "outage":
+            cluster.down.update(cluster.nodes)
+        return succeed(response)
+
+    cluster.faults.extend([answer, *[cluster.say(409, "serial_expired")] * 3 * (then == "expiry")])
+    results = program.run([program.client.increment("n") for _ in range(3)], 31)
+    if then == "nothing":
+        assert [1, 2, 3] == results
+    else:
+        assert [OutcomeUnknown] * 3 == list(map(type, results))
+    cluster.down.clear()
+    assert b"3" == program.run([program.client.get("n")], 1)[0].value
+
+
+def test_writes_whose_connection_never_opens_are_not_done():
+    program = Program(deadline_seconds=5)
+
+    async def time_out(url, request, silence_seconds, timeout_seconds):
+        await program.client._caller.driver.latch().wait(silence_seconds + 0.06)
+        raise NotSent("no connection in time", has_timed_out=True)
+
+    program.client._caller.batches._exchange = time_out
+    assert [Unavailable] * 3 == list(map(type, program.run([program.client.increment("n") for _ in range(3)], 6)))
+
+
+def test_nothing_is_sent_after_close():
+    program = Program()
+    running = [Deferred.fromCoroutine(program.client.get("a")).addErrback(lambda failure: failure.type) for _ in range(3)]
+    program.client._caller.closed.set()
+    program.cluster.clock.advance(0)
+    assert ([Closed] * 3, []) == ([each.result for each in running], program.cluster.received)
+
+
+def test_a_node_that_refuses_a_connection_does_not_end_batches():
+    program = Program()
+    program.cluster.faults.append(lambda received: succeed(Response(503, {"code": "too_many_connections"})))
+    assert [1, 2, 3] == program.count(3, 1)
+    assert 2 == len(program.batches())
+
+
 def test_a_lost_response_does_no_write_twice():
     program = Program()
     program.count(3)
@@ -154,8 +214,29 @@ def test_no_call_fails_where_batches_do_not_pass(name):
     assert program.batches()
 
 
-def test_a_wrong_login_is_not_repeated_for_each_call():
+def test_a_short_deadline_is_not_spent_on_a_batch():
+    program = Program(deadline_seconds=0.4)
+    program.for_batches(lambda received: Deferred())
+    assert [1, 2, 3] == program.count(3, 1)
+
+
+def test_batches_end_when_a_proxy_begins_to_drop_them():
     program = Program()
+    program.count(3)
+    program.for_batches(program.cluster.lose_request)
+    for _ in range(4):
+        program.count(3, 1)
+    assert len(program.batches()) <= 3
+
+
+def test_a_proxy_may_add_the_login_to_the_paths_that_it_knows():
+    program = Program()
+    program.for_batches(lambda received: succeed(Response(401, {"code": "unauthorized"}, {"X-Hraft-Cluster": "a" * 32})))
+    assert [1, 2, 3] == program.count(3)
+
+
+def test_a_wrong_login_is_not_repeated_for_each_call():
+    program = Program(credentials=Credentials.of_password("app", "wrong"))
     program.for_batches(lambda received: succeed(Response(401, {"code": "unauthorized"}, {"X-Hraft-Cluster": "a" * 32})))
     assert [LoginNeeded] * 3 == list(map(type, program.run([program.client.get("a") for _ in range(3)])))
     assert 1 == len(program.cluster.received)

@@ -53,6 +53,13 @@ class StubTests(SynchronousTestCase):
         self.successResultOf(Deferred.fromCoroutine(client.close()))
         self.assertEqual([], clock.getDelayedCalls())
 
+    def test_many_calls_at_once_need_no_clock_and_no_batch(self) -> None:
+        stub = StubTreq(Node())
+        client = TwistedClient("http://node:11000", http_client=stub, reactor=Clock())
+        readings = [Deferred.fromCoroutine(client.get("a")) for _ in range(5)]
+        stub.flush()
+        self.assertEqual([LARGE] * 5, [self.successResultOf(each).text for each in readings])
+
 
 @ensureDeferred
 async def test_closed_during_calls() -> None:

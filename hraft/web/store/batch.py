@@ -90,8 +90,11 @@ class BatchApi:
             detail = f"the body of a batch is limited to {limits.BATCH_BYTES} bytes, not {len(request.body)}; send smaller ones"
             raise Problem(413, "body_too_large", detail, outcome=NOT_DONE)
         api, shared = self._api(), tuple(header for header in request.headers if header[0] in _SHARED_HEADERS)
-        parts = []
-        for number, part in enumerate(decoded(_decoder, request.body, _EXAMPLE).requests):
+        parts, requests = [], decoded(_decoder, request.body, _EXAMPLE).requests
+        if sum(len(part.path) for part in requests) > limits.BATCH_PATHS_BYTES:
+            detail = f"the paths of a batch are limited to {limits.BATCH_PATHS_BYTES} bytes together; send smaller ones"
+            raise Problem(413, "body_too_large", detail, outcome=NOT_DONE)
+        for number, part in enumerate(requests):
             path, _, query = part.path.encode().partition(b"?")
             method = part.method.encode()
             route, handler = api.find(method, path)

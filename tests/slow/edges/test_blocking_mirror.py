@@ -64,6 +64,7 @@ def test_nobody_reads(client):
 
 def test_a_crowd_of_writers(client):
     """Each sees its own write after `sync`, and nobody sees half a transaction."""
+
     def work(_):
         done = client.txn(then=[Increment("crowd/first"), Increment("crowd/second")])
         settings.sync()

@@ -82,6 +82,7 @@ def test_a_batch_past_its_limits_is_refused(site):
     assert 200 == batch(site, *[part("GET", "/v1/kv/a")] * limits.BATCH_REQUESTS_COUNT).status
     assert f"<= {limits.BATCH_REQUESTS_COUNT}" in batch(site, *[part("GET", "/v1/kv/a")] * 65).json()["detail"]
     assert 413 == batch(site, part("PUT", "/v1/kv/a", bytes(limits.BATCH_BYTES))).status
+    assert 413 == batch(site, *[part("GET", "/v1/kv/" + "%" * 1000)] * 17).status
 
 
 def test_a_batch_is_one_attempt_at_a_password(site):
