@@ -10,7 +10,6 @@ from typing import Annotated, Final, Literal, TypedDict
 
 import msgspec
 import pydantic
-import pydantic_settings
 import pytest
 from pydantic.alias_generators import to_camel
 
@@ -264,15 +263,6 @@ def test_a_default_keeps_only_its_arguments(factory, port):
         a_pydantic_model(db=(Db, pydantic.Field(default_factory=factory))),
     ):
         assert Db("prod", port, f"postgres://prod:{port}") == read(model, {"db/host": "prod"}).db
-
-
-def test_an_argument_of_a_default_wins_over_the_environment_of_its_own_class(monkeypatch):
-    class Pool(pydantic_settings.BaseSettings):
-        host: str = ""
-        port: int = 5432
-
-    monkeypatch.setenv("PORT", "80")
-    assert 6432 == read(a_pydantic_model(db=(Pool, Pool(port=6432))), {"db/host": "a"}).db.port
 
 
 def test_an_entry_with_a_slash_may_be_none_in_place_of_a_model():

@@ -38,3 +38,17 @@ def test_the_environment_goes_before_the_default_of_a_nested_model(monkeypatch):
     assert Db(host="prod", port=6432, password="secret") == read()
     monkeypatch.setenv("DB__PORT", "1")
     assert Db(host="prod", port=1, password="secret") == read()
+
+
+def test_an_argument_of_a_default_wins_over_the_environment_of_its_own_class(monkeypatch):
+    from pydantic_settings import BaseSettings
+
+    class Pool(BaseSettings):
+        host: str = ""
+        port: int = 5432
+
+    class Settings(pydantic.BaseModel):
+        db: Pool = Pool(port=6432)
+
+    monkeypatch.setenv("PORT", "80")
+    assert 6432 == SettingsReader(Settings, "web/").read({"db/host": b"a"}, []).db.port
