@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.preloaded import check_starts, start_node
+from tests.support.preloaded import start_node
 from tests.support.requirements import needs_library
 
 KINDS = pytest.mark.parametrize(
@@ -30,12 +30,6 @@ def test_threads_do_nothing_that_a_child_could_inherit_half_done(cluster, model,
         environment["HRAFT_CACERT"] = str(shutil.copy(environment["HRAFT_CACERT"], cluster.folder))
     program = Path(__file__).with_name("forking_program.py")
     assert [] == json.loads(output_of(program, model, cluster.folder / "cache", environment=environment))
-
-
-@needs_library("gunicorn")
-@KINDS
-def test_each_worker_of_a_preloaded_server_has_the_settings(cluster, model, has_tls):
-    check_starts(cluster, model, has_tls, starts_count=2)
 
 
 PRELUDE = """

@@ -19,6 +19,7 @@ import pytest
 
 from tests.support.paths import ROOT
 from tests.support.ports import free_ports
+from tests.support.preloaded import check_starts
 from tests.support.processes import PATIENCE_SECONDS, ProcessCluster, wait_until
 from tests.support.requirements import needs_library
 
@@ -232,3 +233,8 @@ def test_flask_answers_each_request_while_workers_and_gunicorn_restart_in_an_out
         node.start().wait_until_started()
         cluster.write("web/page_size", "40")
         application.wait_for(40, False)
+
+
+@pytest.mark.parametrize(("model", "has_tls"), [("dataclass", False), ("pydantic", True)])
+def test_each_worker_of_a_preloaded_server_has_the_settings(cluster, model, has_tls):
+    check_starts(cluster, model, has_tls, starts_count=2)
