@@ -86,7 +86,8 @@ class ModelCheck:
         def origin(keys: Collection[str]) -> str:
             if len(keys) != 1 or not stored.issuperset(keys):
                 return ""
-            solution = "expires" if temporary.issuperset(keys) else f"{'--prune' if self._prefix else '`hraft del`'} deletes it"
+            way = "--prune" if self._prefix.endswith(b"/") else "`hraft del`"
+            solution = "expires" if temporary.issuperset(keys) else f"{way} deletes it"
             return f" (it is only in the store, and {solution})"
 
         for error in findings.errors:

@@ -35,8 +35,9 @@ _TARGET_BYTES = BATCH_PATHS_BYTES // CLIENT_BATCH_REQUESTS_COUNT - 1
 _ALONE_COUNT, _ALONE_THREADS_COUNT = 2, 3
 #: How long an address gets single requests after it has refused a batch: it may be upgraded, or its proxy changed.
 _REFUSED_SECONDS = 60.0
-#: How long reads travel alone after a value was too large for a batch, and had to be read twice.
-_LARGE_VALUES_SECONDS = 10.0
+#: How long reads of a key travel alone after its value was too large for a batch, and had to be read twice. If there are so
+#: many of these keys, all reads do.
+_LARGE_VALUES_SECONDS, _LARGE_VALUES_COUNT = 10.0, 32
 #: A batch that is still open after this time has lost its first call, for example in a fork.
 _OPEN_SECONDS = 0.5
 _CLOSED = "the client was closed"
@@ -99,7 +100,8 @@ class Batches:
         self._proven: set[str] = set()
         #: Until when one of the others gets no batch; "" stands for all of them.
         self._alone_until: dict[str, float] = {}
-        self._reads_alone_until = float("-inf")
+        self._large_paths: set[str] = set()
+        self._large_until = float("-inf")
 
     async def send(self, call: object, url: str, attempt: _Attempt, deadline: float) -> Response:
         """Like `exchange`, but together with other requests if that is possible."""
@@ -141,7 +143,9 @@ class Batches:
             if "prev" in query or (path == "/v1/txn" and (b'"get"' in body or b'"prev"' in body)):
                 return None
             awaited = "write"
-        elif request.method == "GET" and now >= self._reads_alone_until:
+        elif request.method == "GET":
+            if now < self._large_until and (path in self._large_paths or len(self._large_paths) >= _LARGE_VALUES_COUNT):
+                return None
             awaited = "?" + query if path.startswith("/v1/kv/") else "ttl"
         else:
             return None
@@ -246,11 +250,17 @@ class Batches:
         responses = {}
         for call, part in zip(requests, found, strict=True):
             if part.status == 413:
-                self._reads_alone_until = self._driver.seconds() + _LARGE_VALUES_SECONDS
+                self._note_large_value(requests[call][0].path)
             if response.cluster is not None:
                 part.headers["x-hraft-cluster"] = response.cluster
             responses[call] = Response(url, part.status, part.headers, bytes(part.body) or part.body_base64)
         return responses
+
+    def _note_large_value(self, path: str) -> None:
+        now = self._driver.seconds()
+        if now >= self._large_until:
+            self._large_paths, self._large_until = set(), now + _LARGE_VALUES_SECONDS
+        self._large_paths.add(path)
 
     def _holds_for_each(self, refusal: Response) -> bool:
         """Return whether each request gets this error. Otherwise nothing was done, and the address does not take batches."""

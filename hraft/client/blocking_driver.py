@@ -285,6 +285,8 @@ class _ResponseStream:
 
     async def read(self, timeout_seconds: float) -> bytes:
         if self._is_done:
+            if self._response.length:  # Another thread has closed the client.
+                raise ResponseLost("the client was closed")
             return b""
         with self._errors(f"no data for {timeout_seconds:.3g} s", timeout_seconds):
             # With "Connection: close", newer Pythons close the socket together with the last byte (cpython#113199).

@@ -20,7 +20,7 @@ from hraft.client.caller import Caller
 from hraft.client.clusters import WRONG_CLUSTER, has_ids, has_same_ids
 from hraft.client.driver import Latch
 from hraft.client.encoding import read_session
-from hraft.client.errors import ClientError, LeaseNotFound, OutcomeUnknown, Unavailable
+from hraft.client.errors import ClientError, Closed, LeaseNotFound, OutcomeUnknown, Unavailable
 from hraft.client.messages import IDEMPOTENCY_KEY, Request, Response, error_from, problem_document
 from hraft.client.outcomes import is_from_stranger, is_result_of_all_attempts
 
@@ -182,6 +182,8 @@ class Sessions:
         try:
             response = await self._caller.call(Request("POST", "/v1/sessions", body=b"", is_write=True), deadline)
         except OutcomeUnknown as error:
+            if self._caller.closed.is_set():
+                raise Closed(self._caller.closed_reason) from error
             raise Unavailable(f"no response in time, nothing was written; last error: {self._caller.last_error}") from error
         if response.status >= 300:
             raise error_from(replace(response, had_unknown_outcome=False))  # An unused session does no harm.

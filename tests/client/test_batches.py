@@ -98,6 +98,19 @@ def test_a_response_that_is_too_large_is_fetched_alone_and_only_once_twice():
         found = program.run([program.client.get("a") for _ in range(3)])
         assert [limits.BATCH_RESPONSE_BYTES] * 3 == [len(each.value) for each in found]
     assert 1 == len(program.batches())
+    program.run([program.client.get("first") for _ in range(3)])
+    assert 2 == len(program.batches())
+
+
+def test_a_first_write_that_is_closed_while_its_session_opens_says_so():
+    cluster = FakeCluster()
+    client, lost = client_on(cluster, cluster.endpoints.split(",")[0]), Deferred()
+    cluster.faults.append(lambda received: lost.addCallback(lambda _: cluster.lose_request(received)))
+    writing = Deferred.fromCoroutine(client.put("a", "1")).addErrback(lambda failure: failure.type)
+    client._caller.closed.set()
+    lost.callback(None)
+    cluster.advance(1)
+    assert Closed is writing.result
 
 
 def test_long_keys_and_writes_that_return_values_travel_alone():

@@ -33,9 +33,11 @@ from hraft import (
     Txn,
     Unavailable,
 )
-from hraft.client.blocking_driver import run
+from hraft.client.blocking_driver import BlockingDriver, run
 from hraft.client.client import Client
+from hraft.client.driver import ResponseLost
 from hraft.client.errors import Closed
+from hraft.client.tls import TlsFiles
 from hraft.testing import NodeProcess
 from tests.support.ports import free_ports
 from tests.support.requirements import needs
@@ -234,6 +236,17 @@ def test_the_blocking_client(endpoint: str) -> None:
 
     with ThreadPoolExecutor(1) as thread:
         thread.submit(script).result()
+
+
+def test_a_blocking_response_that_close_cuts_off_is_lost_and_not_empty(endpoint):
+    async def scenario():
+        driver = BlockingDriver(TlsFiles(None, None, None))
+        stream = await driver.send("GET", f"{endpoint}/v1/status", {}, None, 30)
+        await driver.close()
+        await stream.read(30)
+
+    with pytest.raises(ResponseLost):
+        scenario().send(None)
 
 
 def test_many_writes_at_once(endpoint: str) -> None:
