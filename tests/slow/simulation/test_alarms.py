@@ -43,6 +43,7 @@ BODIES = {
     ("POST", "/key"): {"a": "1"},
     ("POST", "/key/{key}"): {"a": "1"},
     ("POST", "/v1/txn"): {"then": [{"put": {"key": "a", "value": "1"}}]},
+    ("POST", "/v1/batch"): {"requests": [{"method": "PUT", "path": "/v1/kv/a", "body": "1"}]},
     ("POST", "/v1/leases"): {"ttl": 60},
     ("POST", "/join"): {"id": "node1", "addr": "node1:12000"},
     ("POST", "/v1/cluster/members"): {"id": "node1", "raft_address": "node1:12000"},

@@ -19,7 +19,7 @@ ROOT_TOKEN = "root"
 
 _ADA = {"user": "ada", "role": "read", "password_hash": PASSWORD_HASH, "token_hashes": [hash_token("ada")]}
 #: Fields that identify a cluster or a node, are random, or are a text for people.
-_IGNORED = {"cluster_id", "member_id", "raft_term", "token", "hash", "detail"}
+_IGNORED = {"cluster_id", "member_id", "raft_term", "x-hraft-term", "token", "hash", "detail"}
 _IDS = {"lease", "id", "ID", "client"}
 _TIMES = {"remaining", "TTL"}
 _PLACEHOLDER = re.compile(r"<(r\+\d+|[a-z_]+)>")
@@ -131,6 +131,8 @@ class Sender:
                 return {name: document(value) for name, value in part.items()}
             if isinstance(part, list | tuple):
                 return list(map(document, part))
+            if isinstance(part, str) and part.startswith("<session>/"):  # The Idempotency-Key of a part of a batch.
+                return text(part)
             return self._value(part[1:-1]) if isinstance(part, str) and _PLACEHOLDER.fullmatch(part) else part
 
         headers = {name: text(value) for name, value in request.headers.items()}
