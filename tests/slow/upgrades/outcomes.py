@@ -18,8 +18,8 @@ from tests.support.processes import PATIENCE_SECONDS, Node
 ROOT_TOKEN = "root"
 
 _ADA = {"user": "ada", "role": "read", "password_hash": PASSWORD_HASH, "token_hashes": [hash_token("ada")]}
-#: Fields that identify a cluster or a node, are random, or are a text for people.
-_IGNORED = {"cluster_id", "member_id", "raft_term", "x-hraft-term", "token", "hash", "detail"}
+#: Fields that identify a cluster or a node, are random, or are a text for people, and the headers of the parts of a batch.
+_IGNORED = {"cluster_id", "member_id", "raft_term", "headers", "token", "hash", "detail"}
 _IDS = {"lease", "id", "ID", "client"}
 _TIMES = {"remaining", "TTL"}
 _PLACEHOLDER = re.compile(r"<(r\+\d+|[a-z_]+)>")
