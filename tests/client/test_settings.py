@@ -373,6 +373,12 @@ def test_a_check_names_every_wrong_and_every_unknown_key(define):
     assert ["web/name", "web/verify"] == list(findings.doubts)
 
 
+@pytest.mark.parametrize("other", [{"size": (int, 1)}, {"wait": str}])
+def test_a_check_doubts_a_duration_for_which_pydantic_takes_another_model_of_a_union(other):
+    model = a_pydantic_model(job=a_pydantic_model(wait=timedelta) | pydantic.create_model("Other", **other))
+    assert ["web/job/wait"] == list(SettingsReader(model, "web/").check({"job/wait": b"0"}, []).doubts)
+
+
 def test_a_key_that_resembles_a_field_gets_one_warning():
     reader = SettingsReader(a_dataclass(db=Db, page_size=(int, 1)), "web/")
     for _ in range(2):

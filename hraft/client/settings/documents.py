@@ -168,7 +168,8 @@ class Document:
         chosen, best = max(trials, key=lambda each: len(each[1].used))
         reading = repr(best.content), best.only_text
         is_undecided = any(trial.used == best.used and (repr(trial.content), trial.only_text) != reading for _, trial in trials)
-        return chosen, best.used if is_undecided else set()
+        # If pydantic cannot read a duration as it is spelled, it takes another model in place of reporting that.
+        return chosen, best.used if is_undecided else best.respellable
 
     def _tagged(self, containers: list[Any], read: Callable[[str, Spelling], object]) -> Any:
         """Return the model whose tag or fields with fixed values are those that `read` returns, or None."""
