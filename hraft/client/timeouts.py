@@ -81,7 +81,9 @@ def attempt_seconds(
         return max(0.0, min(longest_seconds, remaining_seconds / (1 if timeouts_count else 2)))
     share_seconds = remaining_seconds / (15, 7, 3, 2, 1)[min(timeouts_count, 4)]
     doubled_seconds = CLIENT_FIRST_ATTEMPT_SECONDS * 2.0 ** min(timeouts_count, 16)
-    wanted_seconds = min(max(share_seconds, CLIENT_SHORTEST_ATTEMPT_SECONDS), doubled_seconds)
+    # If pauses and quick failures use up the deadline, the shares stop growing, and a slow node would never get more time.
+    shortest_seconds = CLIENT_SHORTEST_ATTEMPT_SECONDS if timeouts_count < 2 else CLIENT_QUICK_ATTEMPT_SECONDS
+    wanted_seconds = min(max(share_seconds, shortest_seconds), doubled_seconds)
     if usual_seconds is not None:
         if not timeouts_count:
             load_seconds = calls_count * _SECONDS_PER_CALL + size_bytes * _SECONDS_PER_BYTE

@@ -74,3 +74,7 @@ def test_a_wrong_time_is_refused_with_its_name(name, wrong) -> None:
 @pytest.mark.parametrize("timeouts_count", [0, 1])
 def test_a_late_attempt_still_waits_for_a_node_that_usually_needs_most_of_a_second(timeouts_count):
     assert attempt_seconds(1.5, timeouts_count, 10.0, usual_seconds=0.9) == 0.9
+
+
+def test_a_slow_node_gets_a_second_after_two_timeouts_also_near_the_deadline():
+    assert 1.0 == attempt_seconds(1.4, 2, 10.0, usual_seconds=0.01)
