@@ -195,7 +195,8 @@ class AsyncioDriver:
         """
         loop = asyncio.get_running_loop()
         async with aiohttp.ClientSession(
-            connector=_Connector(limit=0, keepalive_timeout=IDLE_SECONDS),
+            # A cached name may be stale, and clearing the cache breaks the requests that wait for a lookup. They still share it.
+            connector=_Connector(limit=0, keepalive_timeout=IDLE_SECONDS, ttl_dns_cache=0),
             cookie_jar=aiohttp.DummyCookieJar(),
             middlewares=(_send_once,),
         ) as session:
@@ -213,8 +214,6 @@ class _Connector(aiohttp.TCPConnector):
         self._idle: WeakSet[Any] = WeakSet()
 
     def close_idle_connections(self) -> None:
-        if not self.closed:
-            self.clear_dns_cache()
         for protocol in tuple(self._idle):
             if protocol.transport is not None:
                 protocol.transport.abort()  # TLS would wait for the other end.

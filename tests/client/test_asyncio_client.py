@@ -13,6 +13,8 @@ from aiohttp.resolver import DefaultResolver
 
 from hraft import AsyncioClient, Unavailable
 from hraft.client import asyncio_client
+from hraft.client.driver import NotSent
+from hraft.client.tls import TlsFiles
 
 
 def run(coroutine):
@@ -36,6 +38,35 @@ def test_a_write_that_waits_for_dns_was_not_sent(monkeypatch):
     monkeypatch.setattr("hraft.client.caller.pause_seconds", lambda *arguments: 5.0)
     with pytest.raises(Unavailable, match="timeout while connecting"):
         run(write())
+
+
+def test_each_connection_looks_up_its_name_anew_whenever_idle_connections_are_closed(monkeypatch):
+    """Concurrent requests share one lookup, and take its result some turns of the event loop after it has ended."""
+    lookups = []
+
+    async def resolve(resolver, host, port, family):
+        lookups.append(host)
+        await asyncio.sleep(0)
+        return [{"hostname": host, "host": "127.0.0.1", "port": port, "family": socket.AF_INET, "proto": 0, "flags": 0}]
+
+    async def send_twice(url):
+        driver = asyncio_client.AsyncioDriver(TlsFiles(None, None, None))
+        errors = []
+        for is_closing in (False, True):
+            sending = asyncio.gather(*(driver.send("GET", url, {}, None, 60) for _ in range(3)), return_exceptions=True)
+            while is_closing and not sending.done():
+                driver.close_idle_connections()
+                await asyncio.sleep(0)
+            errors += await sending
+        await driver.close()
+        return errors
+
+    monkeypatch.setattr(DefaultResolver, "resolve", resolve)
+    with socket.socket() as refusing:
+        refusing.bind(("127.0.0.1", 0))
+        errors = run(send_twice(f"http://node.invalid:{refusing.getsockname()[1]}"))
+    assert [type(error) for error in errors] == 6 * [NotSent]
+    assert len(lookups) == 2
 
 
 if sys.version_info >= (3, 11):  # Python 3.10 has no asyncio.timeout to correct.
