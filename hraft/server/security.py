@@ -162,6 +162,7 @@ class ClusterUsers:
         #: Logins that wait for the read that is under way, and for the next one: the result of a read is as old as its start.
         self._waiting: list[Deferred[bool]] = []
         self._next: list[Deferred[bool]] = []
+        self._has_just_failed = False
         self.applied()
         node.observe(self)
         logins.follow(self._catch_up)
@@ -180,6 +181,8 @@ class ClusterUsers:
         own_seconds = self._node.age_seconds()
         if own_seconds is not None and own_seconds < age_seconds:
             return None
+        if self._has_just_failed:  # The request has waited already, and is checked again, as each part of a batch is.
+            return succeed(False)
         waiting: Deferred[bool] = Deferred()
         self._next.append(waiting)
         self._confirm()
@@ -196,8 +199,10 @@ class ClusterUsers:
         if not is_confirmed:  # The next read would most likely take as long, and fail, too.
             waiting, self._next = waiting + self._next, []
         self._confirm()
+        self._has_just_failed = not is_confirmed
         for each in waiting:
             each.callback(is_confirmed)
+        self._has_just_failed = False
 
 
 class Access:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from msgspec.structs import replace
-from twisted.internet.defer import fail
+from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -81,6 +81,14 @@ class HttpTests(SynchronousTestCase):
             reply = self.site.ask("GET", target, who=who)
             self.assertEqual((503, "1"), (reply.status, reply.headers["retry-after"]), target)
         self.assertEqual([200, 401], [self.site.ask("GET", "/key/shared/a", who=who).status for who in ("guest", "nobody")])
+
+    def test_the_parts_of_a_batch_do_not_wait_for_the_leader_again(self) -> None:
+        reads = []
+        self.site.node.confirm_read = lambda: reads.append(Deferred()) or reads[-1]
+        client = self.site.begin("POST", "/v1/batch", b'{"requests":[{"method":"GET","path":"/v1/kv/a?level=stale"}]}', "admin")
+        reads[0].errback(ReadFailed("no leader"))
+        self.assertEqual(b"HTTP/1.1 200", client.received()[:12])
+        self.assertEqual(1, len(reads))
 
     def test_a_write_is_refused_before_its_body(self) -> None:
         """Otherwise it would wait for the leader twice."""
