@@ -108,6 +108,8 @@ class AsyncioDriver:
         #: The HTTP session of each event loop, as yielded by the generator that closes it.
         self._sessions: dict[asyncio.AbstractEventLoop, tuple[aiohttp.ClientSession, _Sessions]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
+        #: The responses that wait for data. Closing their session would not end that.
+        self._reading: set[_ResponseStream] = set()
 
     seconds = staticmethod(monotonic_seconds)
     wall_seconds = staticmethod(time.time)
@@ -147,7 +149,12 @@ class AsyncioDriver:
         )
         try:
             async with timeout(timeout_seconds):
-                return _ResponseStream(await request, loop)
+                return _ResponseStream(await request, loop, self._reading)
+        except asyncio.CancelledError:
+            # Closing a session cancels its look-ups. Python 3.10 cannot tell that from a cancellation of the task.
+            if sys.version_info >= (3, 11) and session.closed and (task := asyncio.current_task()) and not task.cancelling():
+                raise ResponseLost("the client was closed") from None
+            raise
         except aiohttp.ConnectionTimeoutError as error:
             raise NotSent(CONNECT_TIMEOUT, has_timed_out=True) from error
         except asyncio.TimeoutError as error:
@@ -166,8 +173,9 @@ class AsyncioDriver:
 
     async def close(self) -> None:
         loop, tasks = _running_loop(), tuple(self._tasks)
-        for task in tasks:
-            _call_in(task.get_loop(), task.cancel)
+        for task in tasks:  # After its first step: a task that is cancelled before that would not run its `finally`.
+            with suppress(RuntimeError):  # The loop is closed.
+                task.get_loop().call_soon_threadsafe(task.cancel)
         try:
             if own := [task for task in tasks if task.get_loop() is loop]:
                 await asyncio.gather(*own, return_exceptions=True)
@@ -194,16 +202,20 @@ class AsyncioDriver:
         An event loop closes its asynchronous generators before it ends, as in `asyncio.run`. That closes the connections.
         """
         loop = asyncio.get_running_loop()
-        async with aiohttp.ClientSession(
+        session = aiohttp.ClientSession(
             # A cached name may be stale, and clearing the cache breaks the requests that wait for a lookup. They still share it.
             connector=_Connector(limit=0, keepalive_timeout=IDLE_SECONDS, ttl_dns_cache=0),
             cookie_jar=aiohttp.DummyCookieJar(),
             middlewares=(_send_once,),
-        ) as session:
-            try:
-                yield session
-            finally:
-                del self._sessions[loop]
+        )
+        try:
+            yield session
+        finally:
+            del self._sessions[loop]
+            await session.close()
+            for stream in tuple(self._reading):
+                if stream.loop is loop:
+                    stream.close()
 
 
 class _Connector(aiohttp.TCPConnector):
@@ -278,29 +290,33 @@ async def _send_once(request: aiohttp.ClientRequest, handler: aiohttp.ClientHand
 class _ResponseStream:
     """See `hraft.client.driver.ResponseStream`."""
 
-    def __init__(self, response: aiohttp.ClientResponse, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, response: aiohttp.ClientResponse, loop: asyncio.AbstractEventLoop, reading: set[_ResponseStream]) -> None:
         self._response = response
-        self._loop = loop
+        self._reading = reading
+        self.loop = loop
         self.status = response.status
         self.headers: Mapping[str, str] = response.headers
 
     async def read(self, timeout_seconds: float) -> bytes:
-        if self._loop is not asyncio.get_running_loop():
+        if self.loop is not asyncio.get_running_loop():
             raise ResponseLost("the connection belongs to another event loop")
         content = self._response.content
         try:
             if content.is_eof():  # The whole body has arrived, usually with the headers. A timer would cost more than reading it.
                 return content.read_nowait()
+            self._reading.add(self)
             async with timeout(timeout_seconds):
                 return await content.readany()
         except asyncio.TimeoutError as error:
             raise ResponseLost(f"no data for {timeout_seconds:.3g} s", has_timed_out=True) from error
-        except aiohttp.ClientError as error:
+        except (aiohttp.ClientError, RuntimeError) as error:  # The latter if aiohttp has closed the connection itself.
             raise ResponseLost(INCOMPLETE) from error
+        finally:
+            self._reading.discard(self)
 
     def close(self) -> None:
         if not self._response.closed:  # At the end of the body, aiohttp has released the connection.
-            _call_in(self._loop, self._response.close)
+            _call_in(self.loop, self._response.close)
 
 
 class _Latch:

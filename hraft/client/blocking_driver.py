@@ -266,7 +266,7 @@ class _ResponseStream:
         self.connection = connection
         self._driver = driver
         self._socket = connection.sock
-        self._is_done = False
+        self._is_done = self._is_cut_off = False
 
     def send(self, method: str, target: str, headers: Mapping[str, str], body: bytes | None, timeout_seconds: float) -> None:
         """Send the request, and wait for the headers of the response."""
@@ -284,9 +284,9 @@ class _ResponseStream:
         self.headers = {name.lower(): value for name, value in self._response.headers.raw_items()}
 
     async def read(self, timeout_seconds: float) -> bytes:
+        if self._is_cut_off:
+            raise ResponseLost("the client was closed")
         if self._is_done:
-            if self._response.length:  # Another thread has closed the client.
-                raise ResponseLost("the client was closed")
             return b""
         with self._errors(f"no data for {timeout_seconds:.3g} s", timeout_seconds):
             # With "Connection: close", newer Pythons close the socket together with the last byte (cpython#113199).
@@ -295,7 +295,7 @@ class _ResponseStream:
                 self._socket.settimeout(timeout_seconds)
             data = self._response.read1(_PIECE_BYTES)
             missing_bytes = self._response.length  # None without a Content-Length.
-            if missing_bytes and not data:
+            if self._is_cut_off or (missing_bytes and not data):
                 raise http.client.IncompleteRead(b"", missing_bytes)
         if not data or missing_bytes == 0:
             self._is_done = True
@@ -305,9 +305,11 @@ class _ResponseStream:
 
     def close(self) -> None:
         if not self._is_done:
-            self._is_done = True
+            self._is_cut_off = self._is_done = True
             with suppress(OSError, AttributeError):
-                self._socket.shutdown(socket.SHUT_RDWR)  # Ends a `read` in another thread.
+                # This ends a `read` in another thread. The method of a TLS socket would let that thread go on without TLS.
+                plain = super(ssl.SSLSocket, self._socket) if isinstance(self._socket, ssl.SSLSocket) else self._socket
+                plain.shutdown(socket.SHUT_RDWR)
             self.connection.close()
             self._driver.finished(self)
 

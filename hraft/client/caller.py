@@ -133,6 +133,8 @@ class Caller:
         self._has_checked_clusters = True
         clusters: dict[str, str] = {}
         for url in self.endpoints.urls:
+            if self.closed.is_set():
+                return
             seconds = max(0.001, min(CLIENT_CLUSTER_CHECK_SECONDS, (deadline - self.driver.seconds()) / 10))
             try:
                 response = await self.exchange(url, Request("GET", "/livez"), seconds, seconds)
