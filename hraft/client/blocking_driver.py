@@ -308,7 +308,7 @@ class _ResponseStream:
             self._is_cut_off = self._is_done = True
             with suppress(OSError, AttributeError):
                 # This ends a `read` in another thread. The method of a TLS socket would let that thread go on without TLS.
-                plain = super(ssl.SSLSocket, self._socket) if isinstance(self._socket, ssl.SSLSocket) else self._socket
+                plain: Any = super(ssl.SSLSocket, self._socket) if isinstance(self._socket, ssl.SSLSocket) else self._socket
                 plain.shutdown(socket.SHUT_RDWR)
             self.connection.close()
             self._driver.finished(self)
