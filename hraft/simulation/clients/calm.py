@@ -68,7 +68,8 @@ class Calm:
         is_delayed, is_silent = has("overload") or has("busy"), world.active.has_any(*_SILENCING_KINDS)
         self.plain.note(world.clock.now, None if is_delayed else situation)
         self.with_room.note(world.clock.now, None if is_delayed or has("full_store") else situation)
-        self.prompt.note(world.clock.now, None if is_delayed or is_silent or self._waits_in_vain() else situation)
+        is_waiting = world.clock.now < world.routes.overloaded_until_seconds or self._waits_in_vain()
+        self.prompt.note(world.clock.now, None if is_delayed or is_silent or is_waiting else situation)
         self.prompt_or_busy.note(world.clock.now, None if has("overload") or is_silent else situation)
 
     def seconds_since(self, begin_seconds: float, spans: Spans | None = None) -> float:

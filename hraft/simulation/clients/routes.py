@@ -42,6 +42,8 @@ class FaultyRoutes(Routes):
         self._way = way
         self._active = active
         self._serving = serving
+        #: When the last response leaves that an overload has delayed. That can be after the end of the overload.
+        self.overloaded_until_seconds = 0.0
 
     def is_served(self, client: str, host: str) -> bool:
         """Return whether a new connection to a host would lead to a node that serves requests."""
@@ -70,7 +72,9 @@ class FaultyRoutes(Routes):
 
     def work_seconds(self, node: SimulatedNode) -> float:
         if self._active.has("overload"):
-            return self.random.uniform(1.0, 3.0)
+            seconds = self.random.uniform(1.0, 3.0)
+            self.overloaded_until_seconds = max(self.overloaded_until_seconds, self.world.clock.now + seconds)
+            return seconds
         return self.random.uniform(0.75, 0.85) if self._active.has("busy") else 0.0
 
     def is_cut(self, client: str, node: SimulatedNode) -> bool:
