@@ -42,8 +42,8 @@ CROWD_CALLS_COUNT = 3
 CROWD_VALUE_BYTES = 500
 #: Growth from one third of a run to the next that is not reported. The pools of the clients vary by the size of a crowd.
 ALLOWANCE = Usage(memory_mib=16.0, files_count=CROWD_COUNT)
-#: The same for the memory of the clients, of which only the allocated part counts.
-CLIENTS_ALLOWANCE_MIB = 4.0
+#: The same for the memory of the clients, of which only the Python objects count.
+CLIENTS_ALLOWANCE_MIB = 2.0
 #: Files that a process may have in addition to those of the beginning when all clients are closed.
 LEFT_FILES_COUNT = 20
 

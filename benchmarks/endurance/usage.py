@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ctypes
 import gc
 import os
 import socket
@@ -15,8 +14,6 @@ from benchmarks.processes import resident_mib
 
 #: `tcpi_bytes_acked` and `tcpi_bytes_received` of `struct tcp_info`.
 _TCP_INFO = struct.Struct("120xQQ")
-#: An estimate of the size of a small object. Python only counts them.
-_BLOCK_BYTES = 100
 
 
 class Usage(NamedTuple):
@@ -36,30 +33,21 @@ def usage_of(pid: int) -> Usage:
     return Usage(resident_mib(pid), len(os.listdir(f"/proc/{pid}/fd")))
 
 
-class _MallocInfo(ctypes.Structure):
-    """`struct mallinfo2` of glibc."""
-
-    _fields_ = (
-        ("unused_first", 4 * ctypes.c_size_t),
-        ("mapped_bytes", ctypes.c_size_t),
-        ("unused_middle", 2 * ctypes.c_size_t),
-        ("allocated_bytes", ctypes.c_size_t),
-        ("unused_last", 2 * ctypes.c_size_t),
-    )
-
-
 def own_usage() -> Usage:
-    """Return the memory that this process has allocated and not freed. Without glibc, return the resident memory.
+    """Return the open files of this process, and the size of its Python objects.
 
-    The resident memory grows for a long time without any leak: each thread of a crowd leaves freed memory in its arena.
+    The memory of the process grows without a leak in hraft's clients: each thread of a crowd leaves freed memory in its arena,
+    and the native threads of gRPC, which aetcd uses, keep most of a MiB in each round.
     """
     gc.collect()  # This also closes the sockets of abandoned responses.
-    usage, read_info = usage_of(os.getpid()), getattr(ctypes.CDLL(None), "mallinfo2", None)
-    if read_info is None:
-        return usage
-    read_info.restype = _MallocInfo
-    info = read_info()
-    return usage._replace(memory_mib=(info.allocated_bytes + info.mapped_bytes + sys.getallocatedblocks() * _BLOCK_BYTES) / 2**20)
+    waiting: list[object] = gc.get_objects()
+    sizes: dict[int, int] = {}
+    while waiting:  # The collector lists only containers, and not all of them.
+        found = waiting.pop()
+        if id(found) not in sizes and found is not waiting and found is not sizes:
+            sizes[id(found)] = 0 if isinstance(found, type) else sys.getsizeof(found, 0)
+            waiting += gc.get_referents(found)
+    return usage_of(os.getpid())._replace(memory_mib=sum(sizes.values()) / 2**20)
 
 
 def traffic() -> dict[int, Traffic]:
