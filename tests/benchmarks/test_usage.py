@@ -1,21 +1,26 @@
 """The memory by which the endurance run judges its clients."""
 
-import ctypes
+import subprocess
 import sys
 
 import pytest
 
-from benchmarks.endurance.usage import own_usage
+from tests.support.paths import ROOT
 from tests.support.requirements import needs
 
-pytestmark = needs("glibc", sys.platform == "linux" and hasattr(ctypes.CDLL(None), "mallinfo2"), "use Linux with glibc 2.33")
+PROGRAM = """
+from benchmarks.endurance.usage import own_usage
+
+before = own_usage().memory_mib
+kept = [{number: bytes(2**14) for number in range(4096)}]
+print(own_usage().memory_mib - before)
+kept.clear()
+print(own_usage().memory_mib - before)
+"""
 
 
-def test_memory_counts_until_it_is_freed(monkeypatch):
-    """Every hundredth piece stays, so that the allocator cannot return the others to the system."""
-    monkeypatch.setattr("gc.collect", lambda: 0)  # It is slow among thousands of tests.
-    before = own_usage().memory_mib
-    pieces = [b"x" * size_bytes for size_bytes in [2**14] * 4096]
-    assert pytest.approx(64, abs=8) == own_usage().memory_mib - before
-    pieces = pieces[::-100]
-    assert own_usage().memory_mib - before < 8
+@needs("linux", sys.platform == "linux", "it reads /proc")
+def test_objects_count_until_they_are_freed():
+    """It has a process of its own, because the garbage of other tests would count, too."""
+    ended = subprocess.run([sys.executable, "-c", PROGRAM], cwd=ROOT, capture_output=True, text=True, check=True)
+    assert [float(line) for line in ended.stdout.split()] == pytest.approx([64, 0], abs=1)
