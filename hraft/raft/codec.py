@@ -6,8 +6,8 @@ An entry has exactly one encoding. Decoding refuses a line that encoding would n
 from __future__ import annotations
 
 from collections.abc import Iterable
-from itertools import chain
-from typing import Annotated, Any, TypeVar
+from itertools import accumulate
+from typing import Annotated, TypeVar
 
 import msgspec
 
@@ -21,6 +21,11 @@ _LINE_END = ord("\n")
 #: hraft 0.2 on Python 3.10 wrote this into configurations, instead of omitting it.
 _NO_REPLICAS = b',"replicas":[]'
 _COMMAND_LINE = b'{"index":%d,"term":%d,"kind":"command","command":%b}\n'
+#: The nesting of an entry with the deepest command that `check_command` accepts.
+_LINE_DEPTH = REQUEST_JSON_DEPTH + 1
+#: For `bytes.translate`: as signed bytes, an opening bracket becomes 1, and a closing one -1.
+_BRACKET_STEPS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
+_NO_BRACKETS = bytes(byte for byte in range(256) if byte not in b"[{]}")
 
 _Position = Annotated[int, msgspec.Meta(ge=1, le=2**63 - 1)]
 _Name = Annotated[str, msgspec.Meta(min_length=1)]
@@ -91,6 +96,8 @@ def decode_entry(line: bytes) -> Entry:
     # Also refuses a newline inside the command: the only one is at the end.
     if entry.line != line or line.find(b"\n") != len(line) - 1:
         raise BadMessage(f"an entry that is not in canonical form, {_shown(entry.line)}: {_shown(line)}")
+    if _is_deeper_than(line, _LINE_DEPTH):
+        raise BadMessage(f"an entry whose command nests deeper than {REQUEST_JSON_DEPTH}: {_shown(line)}")
     return entry
 
 
@@ -114,7 +121,9 @@ def _decode_commands(data: bytes) -> tuple[Entry, ...] | None:
         return None
     kind = EntryKind.COMMAND
     entries = [Entry(each.index, each.term, kind, _COMMAND_LINE % (each.index, each.term, each.command)) for each in records]
-    return tuple(entries) if encode_entries(entries) == data and data.count(_LINE_END) == len(entries) else None
+    if encode_entries(entries) != data or data.count(_LINE_END) != len(entries) or _is_deeper_than(data, _LINE_DEPTH):
+        return None
+    return tuple(entries)
 
 
 def check_command(command: bytes) -> None:
@@ -128,24 +137,25 @@ def check_command(command: bytes) -> None:
         raise BadCommand(f"a command must be one line: {_shown(command)}")
     try:
         command.decode()
-        value = msgspec.json.decode(command)
+        msgspec.json.decode(command)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise BadCommand(f"a command must be one JSON text: {error}: {_shown(command)}") from error
     if command != command.strip(b" \t\r"):
         raise BadCommand(f"a command must not begin or end with whitespace: {_shown(command)}")
-    # A text with few brackets cannot be too deep.
-    if command.count(b"{") + command.count(b"[") > REQUEST_JSON_DEPTH and _is_deeper_than(value, REQUEST_JSON_DEPTH):
+    if _is_deeper_than(command, REQUEST_JSON_DEPTH):
         raise BadCommand(f"a command must not nest deeper than {REQUEST_JSON_DEPTH}: {_shown(command)}")
 
 
-def _is_deeper_than(value: object, depth: int) -> bool:
-    """Return whether a value is nested deeper. Works level by level, since a command may have thousands of parts."""
-    level: list[Any] = [value] if isinstance(value, (dict, list)) else []
-    while level and depth:
-        parts = chain.from_iterable(each.values() if isinstance(each, dict) else each for each in level)
-        level = [part for part in parts if isinstance(part, (dict, list))]
-        depth -= 1
-    return bool(level)
+def _is_deeper_than(texts: bytes, depth: int) -> bool:
+    """Return whether one of some valid JSON texts is nested deeper.
+
+    The decoder cannot tell: its limit depends on the version of Python and on the stack, so nodes would disagree.
+    """
+    if len(texts.translate(None, _NO_BRACKETS)) <= depth:
+        return False
+    parts = texts.replace(b"\\\\", b"").replace(b'\\"', b"").split(b'"')
+    steps = b"".join(parts[::2]).translate(_BRACKET_STEPS, _NO_BRACKETS)  # The other parts are inside of strings.
+    return max(accumulate(memoryview(steps).cast("b")), default=0) > depth
 
 
 # --- configurations and snapshots ----------------------------------------------------------------

@@ -148,6 +148,7 @@ MALFORMED = {
     "NaN in the command": LINE.replace(b'"bar"', b"NaN"),
     "Infinity in the command": LINE.replace(b'"bar"', b"-Infinity"),
     "a deep command": LINE.replace(b'"bar"', b"[" * 100_000 + b"]" * 100_000),
+    "a command one level too deep": LINE.replace(b'"bar"', b"[" * REQUEST_JSON_DEPTH + b"]" * REQUEST_JSON_DEPTH),
     "half of a deep command": LINE.replace(b'"bar"', b"[" * 100_000),
     "not UTF-8 in the command": LINE.replace(b"bar", b"\xff"),
     "a surrogate as UTF-8": LINE.replace(b"bar", b"\xed\xa0\x80"),
@@ -176,6 +177,23 @@ def test_x3_malformed_lines_are_one_typed_error(line: bytes) -> None:
     with pytest.raises(BadMessage) as caught:
         codec.decode_entry(line)
     assert len(str(caught.value)) < 600
+
+
+@given(st.lists(st.tuples(st.booleans(), st.text('[]{}"\\ ')), min_size=3, max_size=3), st.integers(-2, 2))
+def test_only_real_nesting_counts_for_the_limit(levels: list[tuple[bool, str]], excess: int) -> None:
+    """Brackets, quotes and backslashes in texts are no nesting. A node reads exactly what a leader accepts."""
+    value: object = 1
+    for number in range(REQUEST_JSON_DEPTH + excess):
+        is_list, text = levels[number % len(levels)]
+        value = [text, value, text] if is_list else {text: value}
+    command = json.dumps(value).encode()
+    line = new_entry(1, 1, EntryKind.COMMAND, command).line
+    for read, data in (codec.check_command, command), (codec.decode_entry, line), (codec.decode_entries, LINE + line):
+        if excess > 0:
+            with pytest.raises((BadCommand, BadMessage), match="deeper than"):
+                read(data)
+        else:
+            read(data)
 
 
 class BatchTests(TestCase):
