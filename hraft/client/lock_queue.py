@@ -169,6 +169,7 @@ class QueueEntry:
             watch = self._watch = self._client.watch(first, since=self._revision)
         else:
             watch = self._watch = self._client.watch(start=first, end=last + b"\0", since=self._revision)
+        watch._is_patient = True  # An outage may begin between the last response and the connection of the watch.
         try:
             while self.must_wait and self.lease.is_held and (change := await watch._next(deadline)):
                 self._ahead -= {event.key for event in change.events if not is_entry(event.record, self._prefix)}
