@@ -11,6 +11,7 @@ from weakref import WeakKeyDictionary
 import msgspec
 from msgspec.structs import replace
 
+from hraft import limits
 from hraft.client import encoding
 from hraft.client.caller import Caller
 from hraft.client.encoding import (
@@ -87,7 +88,10 @@ class Calls:
         """
         earlier = [] if revision is None else [("revision", str(to_integer(revision, "revision")))]
         query = query_of([*freshness(level, max_lag_seconds, min_revision), *earlier])
-        response = await self._caller.call(Request("GET", key_path(key), query))
+        return await self._get(key, query)
+
+    async def _get(self, key: Key, query: str = "", is_patient: bool = False) -> KeyValue | None:
+        response = await self._caller.call(Request("GET", key_path(key), query), is_patient=is_patient)
         try:
             return encoding.read_pair(check_success(response).body)
         except KeyNotFound:
@@ -134,6 +138,11 @@ class Calls:
         response = check_success(await self._caller.call(request))
         age = response.headers.get("x-hraft-age-ms", "")
         return encoding.read_page(response.body, int(age) / 1000 if age.isdigit() else None)
+
+    async def _get_range(self, start: bytes, end: bytes, after: Key | None, keys_only: bool, is_patient: bool) -> Page:
+        """Return a page of the largest size. See `Caller.call` for `is_patient`."""
+        request = _page_request(None, start, end, after, limits.PAGE_KEYS_COUNT, keys_only)
+        return encoding.read_page(check_success(await self._caller.call(request, is_patient=is_patient)).body, None)
 
     async def count(self, prefix: Key | None = None, *, start: Key | None = None, end: Key | None = None) -> int:
         """Return the number of keys."""

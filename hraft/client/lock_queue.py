@@ -13,7 +13,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import cast
 
-from hraft import limits
 from hraft.client.calls import Calls
 from hraft.client.errors import Compacted, LeaseLost, Refused
 from hraft.client.leases import Lease
@@ -47,15 +46,16 @@ def in_order(pairs: Iterable[KeyValue], prefix: bytes) -> list[KeyValue]:
 
 
 async def read_queue(
-    client: Calls, prefix: bytes, end: bytes = b"", keys_only: bool = False, start: bytes = b""
+    client: Calls, prefix: bytes, end: bytes = b"", keys_only: bool = False, start: bytes = b"", is_patient: bool = False
 ) -> tuple[list[KeyValue], int]:
-    """Return the queue, or its keys in [start, end), and a revision after which a watch has all later changes."""
+    """Return the queue, or its keys in [start, end), and a revision after which a watch has all later changes.
+
+    A client that already waits `is_patient`: it tries until its deadline, even if all nodes refuse connections.
+    """
     pairs: list[KeyValue] = []
     after, revision = None, 0
     while True:
-        page = await client.get_many(
-            start=start or prefix, end=end or prefix + b"\xff", after=after, limit=limits.PAGE_KEYS_COUNT, keys_only=keys_only
-        )
+        page = await client._get_range(start or prefix, end or prefix + b"\xff", after, keys_only, is_patient)
         pairs += page.pairs
         after, revision = page.next, revision or page.revision
         if after is None:
@@ -108,7 +108,7 @@ class QueueEntry:
             recent = cast("GetDone", done.results[1])
             last = in_order(recent.pairs, self._prefix) if recent.count == len(recent.pairs) else []
         elif oldest.count >= self._limit:
-            queue, revision = await read_queue(self._client, self._prefix, keys_only=True, start=recent_start)
+            queue, revision = await read_queue(self._client, self._prefix, keys_only=True, start=recent_start, is_patient=True)
             last = [pair for pair in queue if pair.create_revision < fence.revision]
         if oldest.count == len(oldest.pairs):
             self._plan(first, done.revision)
@@ -141,7 +141,7 @@ class QueueEntry:
 
     async def _read(self, fence: Fence, with_values: bool) -> list[KeyValue]:
         """Read the keys ahead of this one, and return them if they have values. Raises LeaseLost if this key is gone."""
-        queue, revision = await read_queue(self._client, self._prefix, self._end, keys_only=not with_values)
+        queue, revision = await read_queue(self._client, self._prefix, self._end, keys_only=not with_values, is_patient=True)
         if not any(pair.create_revision == fence.revision for pair in queue):
             raise LeaseLost("its key in the queue was deleted")
         ahead = [pair for pair in queue if pair.create_revision < fence.revision]
@@ -169,7 +169,7 @@ class QueueEntry:
             watch = self._watch = self._client.watch(first, since=self._revision)
         else:
             watch = self._watch = self._client.watch(start=first, end=last + b"\0", since=self._revision)
-        watch._is_patient = True  # An outage may begin between the last response and the connection of the watch.
+        watch._be_patient()
         try:
             while self.must_wait and self.lease.is_held and (change := await watch._next(deadline)):
                 self._ahead -= {event.key for event in change.events if not is_entry(event.record, self._prefix)}

@@ -369,6 +369,7 @@ class Observation(AsyncIterator["Incumbent | None"]):
         self._watch: Watch | None = None
         self._candidates: dict[bytes, KeyValue] = {}
         self._last: Incumbent | None = None
+        self._has_read = False
         self._is_closed = False
 
     def close(self) -> None:
@@ -405,9 +406,11 @@ class Observation(AsyncIterator["Incumbent | None"]):
 
     async def _read(self) -> None:
         # The changes of an earlier revision would bring back candidates that have left, and make one of them seem to lead.
-        queue, revision = await read_queue(self._client, self._prefix)
+        queue, revision = await read_queue(self._client, self._prefix, is_patient=self._has_read)
+        self._has_read = True
         self._candidates = {pair.key: pair for pair in queue}
         self._watch = self._client.watch(prefix=self._prefix, since=revision)
+        self._watch._be_patient()
 
     def _update(self, change: Change) -> None:
         for event in change.events:

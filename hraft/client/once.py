@@ -54,6 +54,7 @@ class JobRun:
         self._tell: Callable[[str], object] = partial(client._caller.log.write, "warning", "%s")
         #: The latest period that was done when the key was read last.
         self._latest: str | None = None
+        self._has_read = False
 
     async def __aenter__(self) -> bool:
         seconds = self._client._caller.driver.seconds
@@ -112,7 +113,9 @@ class JobRun:
             await self._lock.lease._ended.wait(seconds)
 
     async def _is_done(self) -> bool:
-        pair = await self._client.get(self._key)
+        # After the first response, this client waits, and must outlast an outage to take over.
+        pair = await self._client._get(self._key, is_patient=self._has_read)
+        self._has_read = True
         self._latest = None if pair is None else pair.text
         return self._covers(self._latest)
 

@@ -21,7 +21,7 @@ class Node(Calls):
     def deadline(self, seconds):
         return None
 
-    async def call(self, request, deadline=None):
+    async def call(self, request, deadline=None, is_patient=False):
         self.requests.append(request)
         event = self.before.get(len(self.requests), lambda: None)
         if isinstance(event, BaseException):

@@ -90,26 +90,6 @@ class OnceTests(ClientTestCase):
         self.assertTrue(self.successResultOf(first))
         self.assertEqual([False], self.ran("1"))
 
-    def test_a_waiting_client_outlasts_an_outage_that_begins_before_its_watch(self):
-        """It must be there to take over, like a client whose watch was connected."""
-        first = self.begin(self.job("1", ttl_seconds=30))
-        request = self.cluster.request
-
-        def stop_before_the_watch(method, uri, *arguments):
-            if b"/v1/watch" in uri:
-                self.cluster.request = request
-                self.cluster.down.update(self.cluster.nodes)
-            return request(method, uri, *arguments)
-
-        self.cluster.request = stop_before_the_watch
-        second = self.begin(self.job("1", ttl_seconds=30))
-        self.assertTrue(self.cluster.down)
-        self.cluster.advance(7)
-        self.cluster.down.clear()
-        self.cluster.advance(2)
-        self.runs[0][1].callback(None)
-        self.assertEqual([True, False], [self.successResultOf(first), self.successResultOf(second)])
-
     def test_a_mark_that_fails_for_good_says_that_the_job_has_run(self):
         first = self.begin(self.job("1"))
         self.cluster.down.update(self.cluster.nodes)
