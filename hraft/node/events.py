@@ -120,6 +120,13 @@ class EventLog:
 
     # --- Raft ------------------------------------------------------------------------------------
 
+    def stepped_down(self, term: int, is_disk_stalled: bool) -> None:
+        """Log why this leader has given up its term by itself."""
+        reason = "its disk has not finished a save" if is_disk_stalled else "no majority has responded"
+        words = f"this node stepped down in term {term}: {reason} for an election timeout"
+        self.history.add(ELECTION, words)
+        _log.warn("{node}: {event}", node=self._node_id, event=words, term=term)
+
     def leadership(self, role: Role, term: int, leader_id: str | None, last_index: int) -> None:
         """Log a change of the role or the leader."""
         before, self._leadership = self._leadership, (role, term, leader_id)

@@ -7,7 +7,7 @@ from twisted.logger import LogLevel, capturedLogs, formatEvent
 from hraft.node.events import EventLog
 from hraft.peers.interface import MemberChange
 from hraft.raft.types import Configuration, Role
-from tests.support.node_clusters import Cluster
+from tests.support.node_clusters import Cluster, Outcome, set_command
 
 
 def test_an_election_logs_only_the_lost_and_the_new_leader() -> None:
@@ -27,6 +27,36 @@ def test_an_election_logs_only_the_lost_and_the_new_leader() -> None:
         "n0: n2 became the leader in term 4",
     ] == [formatEvent(line) for line in lines if line["log_level"] is LogLevel.info]
     assert "n0: the members are n0, n2, n1 (learner)" == formatEvent(lines[-1])
+
+
+def warnings_of_a_leader(disturb):
+    """Return the warnings about stepping down."""
+    cluster = Cluster().bootstrap(3)
+    leader = cluster.the_leader()
+    term = leader.service._runtime.node.current_term
+    with capturedLogs() as lines:
+        disturb(cluster, leader)
+        cluster.run_until(lambda: leader.role is not Role.LEADER, "the leader has stepped down")
+    warnings = [formatEvent(line) for line in lines if line["log_level"] is LogLevel.warn]
+    return [line.replace(f"term {term}", "its term") for line in warnings if "stepped down" in line]
+
+
+def test_a_leader_says_that_its_disk_has_stalled() -> None:
+    def stall(cluster, leader):
+        leader.writer.hang()
+        Outcome(leader.service.propose(set_command("a", "1")))
+
+    expected = "node0: this node stepped down in its term: its disk has not finished a save for an election timeout"
+    assert [expected] == warnings_of_a_leader(stall)
+
+
+def test_a_leader_says_that_it_has_lost_the_majority() -> None:
+    expected = "node0: this node stepped down in its term: no majority has responded for an election timeout"
+    assert [expected] == warnings_of_a_leader(lambda cluster, _: [each.crash() for each in cluster.followers()])
+
+
+def test_a_leader_that_is_removed_does_not_warn() -> None:
+    assert [] == warnings_of_a_leader(lambda _, leader: Outcome(leader.service.change_member(MemberChange.REMOVE, "node0")))
 
 
 def member_events(member):
