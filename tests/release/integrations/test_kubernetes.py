@@ -25,6 +25,7 @@ import yaml
 from hraft.feature_level import FEATURE_LEVEL
 from tests.release.integrations.pods import SOURCE, Kubernetes, missing
 from tests.releases import unpack_source
+from tests.slow.faults.mounts import small_disk
 from tests.support.paths import ROOT
 from tests.support.ports import free_ports
 from tests.support.processes import PATIENCE_SECONDS, wait_until
@@ -36,6 +37,8 @@ IMAGE = "registry.example/hraft"
 QUICK = 0.1
 #: The longest time without a write during a rolling update.
 PAUSE_SECONDS = 2.0
+#: Enough free space for the reserve of a node. Only the files take memory.
+DISK_BYTES = 8 * 1024**3
 
 # Most of the time passes in the delays of Kubernetes.
 pytestmark = pytest.mark.timeout(900)
@@ -65,11 +68,13 @@ def shell(line, directory, **variables):
 def kubernetes(tmp_path):
     reason = missing()
     require("namespaces", reason is None, reason)
-    with closing(Kubernetes(tmp_path)) as made:
-        for tag in (1, 2):
-            made.add_image(f"{IMAGE}:{tag}", SOURCE)
-        yield made
-    logs = {path.name: path.read_text("utf-8") for path in sorted(tmp_path.glob("*.log"), key=os.path.getmtime)}
+    # Other tests can stall the real disk for longer than an election timeout. The leader then steps down, and writes fail.
+    with small_disk(tmp_path / "kubernetes", DISK_BYTES) as disk:
+        with closing(Kubernetes(disk.folder)) as made:
+            for tag in (1, 2):
+                made.add_image(f"{IMAGE}:{tag}", SOURCE)
+            yield made
+        logs = {path.name: path.read_text("utf-8") for path in sorted(disk.folder.glob("*.log"), key=os.path.getmtime)}
     sys.stdout.writelines(f"--- {name}\n{log[-3000:]}" for name, log in logs.items())  # Shown after a failure.
     assert [] == [name for name, log in logs.items() if "Traceback" in log]
 
