@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from hraft import limits
 from hraft.client import encoding
 from hraft.client.caller import Caller
+from hraft.client.driver import Latch
 from hraft.client.encoding import (
     Pair,
     bounds_query,
@@ -139,10 +140,11 @@ class Calls:
         age = response.headers.get("x-hraft-age-ms", "")
         return encoding.read_page(response.body, int(age) / 1000 if age.isdigit() else None)
 
-    async def _get_range(self, start: bytes, end: bytes, after: Key | None, keys_only: bool, is_patient: bool) -> Page:
-        """Return a page of the largest size. See `Caller.call` for `is_patient`."""
+    async def _get_range(self, start: bytes, end: bytes, after: Key | None, keys_only: bool, stopped: Latch | None) -> Page:
+        """Return a page of the largest size. With `stopped`, the call is patient until that is set: see `Caller.call`."""
         request = _page_request(None, start, end, after, limits.PAGE_KEYS_COUNT, keys_only)
-        return encoding.read_page(check_success(await self._caller.call(request, is_patient=is_patient)).body, None)
+        response = await self._caller.call(request, is_patient=stopped is not None, stopped=stopped)
+        return encoding.read_page(check_success(response).body, None)
 
     async def count(self, prefix: Key | None = None, *, start: Key | None = None, end: Key | None = None) -> int:
         """Return the number of keys."""

@@ -14,7 +14,8 @@ from collections.abc import Iterable
 from typing import cast
 
 from hraft.client.calls import Calls
-from hraft.client.errors import Compacted, LeaseLost, Refused
+from hraft.client.driver import Latch
+from hraft.client.errors import Closed, Compacted, LeaseLost, Refused
 from hraft.client.leases import Lease
 from hraft.client.results import GetDone, KeyValue, PutDone
 from hraft.client.transactions import Fence, Get, Put, to_bytes
@@ -46,16 +47,17 @@ def in_order(pairs: Iterable[KeyValue], prefix: bytes) -> list[KeyValue]:
 
 
 async def read_queue(
-    client: Calls, prefix: bytes, end: bytes = b"", keys_only: bool = False, start: bytes = b"", is_patient: bool = False
+    client: Calls, prefix: bytes, end: bytes = b"", keys_only: bool = False, start: bytes = b"", stopped: Latch | None = None
 ) -> tuple[list[KeyValue], int]:
     """Return the queue, or its keys in [start, end), and a revision after which a watch has all later changes.
 
-    A client that already waits `is_patient`: it tries until its deadline, even if all nodes refuse connections.
+    A client that already waits passes `stopped`. It then tries until its deadline, even if all nodes refuse connections, and
+    raises Closed once `stopped` is set.
     """
     pairs: list[KeyValue] = []
     after, revision = None, 0
     while True:
-        page = await client._get_range(start or prefix, end or prefix + b"\xff", after, keys_only, is_patient)
+        page = await client._get_range(start or prefix, end or prefix + b"\xff", after, keys_only, stopped)
         pairs += page.pairs
         after, revision = page.next, revision or page.revision
         if after is None:
@@ -108,7 +110,7 @@ class QueueEntry:
             recent = cast("GetDone", done.results[1])
             last = in_order(recent.pairs, self._prefix) if recent.count == len(recent.pairs) else []
         elif oldest.count >= self._limit:
-            queue, revision = await read_queue(self._client, self._prefix, keys_only=True, start=recent_start, is_patient=True)
+            queue, revision = await self._read_queue(keys_only=True, start=recent_start)
             last = [pair for pair in queue if pair.create_revision < fence.revision]
         if oldest.count == len(oldest.pairs):
             self._plan(first, done.revision)
@@ -139,9 +141,18 @@ class QueueEntry:
         if (watch := self._watch) is not None:
             watch.close()
 
+    async def _read_queue(self, keys_only: bool, start: bytes = b"", end: bytes = b"") -> tuple[list[KeyValue], int]:
+        """Read the queue, and wait through an outage for as long as the lease lasts. Raises LeaseLost."""
+        try:
+            return await read_queue(self._client, self._prefix, end, keys_only, start, stopped=self.lease._ended)
+        except Closed:
+            if self._client._caller.closed.is_set():
+                raise
+            raise LeaseLost("the lease was lost while waiting") from None
+
     async def _read(self, fence: Fence, with_values: bool) -> list[KeyValue]:
         """Read the keys ahead of this one, and return them if they have values. Raises LeaseLost if this key is gone."""
-        queue, revision = await read_queue(self._client, self._prefix, self._end, keys_only=not with_values, is_patient=True)
+        queue, revision = await self._read_queue(keys_only=not with_values, end=self._end)
         if not any(pair.create_revision == fence.revision for pair in queue):
             raise LeaseLost("its key in the queue was deleted")
         ahead = [pair for pair in queue if pair.create_revision < fence.revision]

@@ -22,7 +22,7 @@ from msgspec import Struct
 from hraft import limits
 from hraft.client.calls import Calls
 from hraft.client.driver import Latch
-from hraft.client.errors import ClientError, Compacted, LeaseLost, LeaseNotFound, LockLost, LockTimeout
+from hraft.client.errors import ClientError, Closed, Compacted, LeaseLost, LeaseNotFound, LockLost, LockTimeout
 from hraft.client.leases import Lease, grant_lease
 from hraft.client.lock_queue import QueueEntry, in_order, is_entry, queue_prefix, read_queue
 from hraft.client.results import Change, GetDone, KeyValue, TxnResult
@@ -370,11 +370,11 @@ class Observation(AsyncIterator["Incumbent | None"]):
         self._candidates: dict[bytes, KeyValue] = {}
         self._last: Incumbent | None = None
         self._has_read = False
-        self._is_closed = False
+        self._closed = client._caller.driver.latch()
 
     def close(self) -> None:
         """Stop observing."""
-        self._is_closed = True
+        self._closed.set()
         if self._watch is not None:
             self._watch.close()
 
@@ -386,7 +386,7 @@ class Observation(AsyncIterator["Incumbent | None"]):
 
     async def __anext__(self) -> Incumbent | None:
         while True:
-            if self._is_closed:
+            if self._closed.is_set():
                 raise StopAsyncIteration
             if self._watch is None:
                 is_first = not self._candidates and self._last is None
@@ -406,7 +406,12 @@ class Observation(AsyncIterator["Incumbent | None"]):
 
     async def _read(self) -> None:
         # The changes of an earlier revision would bring back candidates that have left, and make one of them seem to lead.
-        queue, revision = await read_queue(self._client, self._prefix, is_patient=self._has_read)
+        try:
+            queue, revision = await read_queue(self._client, self._prefix, stopped=self._closed if self._has_read else None)
+        except Closed:
+            if self._closed.is_set():
+                raise StopAsyncIteration from None
+            raise
         self._has_read = True
         self._candidates = {pair.key: pair for pair in queue}
         self._watch = self._client.watch(prefix=self._prefix, since=revision)

@@ -6,8 +6,9 @@ from itertools import count
 
 from twisted.internet.defer import Deferred
 
-from hraft.client.errors import Unavailable
+from hraft.client.errors import LockLost, Unavailable
 from tests.client.client_cases import ClientTestCase
+from tests.support.fake_cluster import Response
 
 #: Longer than a call waits for nodes that refuse connections, and shorter than the deadline.
 OUTAGE_SECONDS = 7
@@ -92,6 +93,55 @@ class OutageTests(ClientTestCase):
             return second_leader(), lambda: self.done(election.proclaim("b"))
 
         self.check_each_read(prepare, first_number=1)
+
+    def test_a_first_read_gives_up_early(self):
+        """The endpoints may be wrong."""
+        self.cluster.down.update(self.cluster.nodes)
+        self.fails(Unavailable, self.client.once("mail", "1").__aenter__(), seconds=OUTAGE_SECONDS)
+        self.fails(Unavailable, self.client.elect("boss").observe().__anext__(), seconds=OUTAGE_SECONDS)
+
+    def observer_that_reads_again(self):
+        """Return an observer and its next step. The nodes stop when it has learned that the history lacks changes."""
+        election = self.client.elect("boss", ttl_seconds=TTL_SECONDS)
+        self.done(election.campaign("a"))
+        observer = self.new_client().elect("boss").observe()
+        self.done(anext(observer))
+        self.done(election.proclaim("b"))
+        answer, compacted = self.cluster.answer, Response(410, {"code": "compacted", "detail": "gone"})
+        self.cluster.answer = lambda received: compacted if received.path == "/v1/watch" else answer(received)
+        stopped = self.stop_nodes_before_read(1)
+        step = self.begin(anext(observer))
+        self.assertIn(b"/v1/kv", stopped[0])
+        return observer, step
+
+    def test_an_observer_that_reads_again(self):
+        _, step = self.observer_that_reads_again()
+        self.end_outage()
+        self.assertEqual(b"b", self.successResultOf(step).value)
+
+    def test_closing_an_observer_ends_its_read(self):
+        observer, step = self.observer_that_reads_again()
+        observer.close()
+        self.failureResultOf(step, StopAsyncIteration)
+
+    def test_resigning_ends_the_wait(self):
+        self.done(self.client.elect("boss").campaign("a"))
+        election = self.new_client().elect("boss")
+        waiting = self.begin(election.campaign("b"))
+        self.cluster.down.update(self.cluster.nodes)
+        self.cluster.advance(1)
+        self.begin(election.resign())
+        self.cluster.advance(OUTAGE_SECONDS)
+        self.failureResultOf(waiting, LockLost)
+
+    def test_the_end_of_the_lease_ends_the_wait(self):
+        holder = self.client.lock("jobs")
+        self.done(holder.acquire())
+        waiting = self.begin(self.new_client().lock("jobs", ttl_seconds=10).acquire())
+        self.stop_nodes_before_read(0)
+        self.done(holder.release())
+        self.cluster.advance(15)
+        self.failureResultOf(waiting, LockLost)
 
     def test_the_deadline_ends_the_wait(self):
         wait, give_way = self.full_lock(1)
