@@ -120,9 +120,9 @@ class EventLog:
 
     # --- Raft ------------------------------------------------------------------------------------
 
-    def stepped_down(self, term: int, is_disk_stalled: bool) -> None:
-        """Log why this leader has given up its term by itself."""
-        reason = "its disk has not finished a save" if is_disk_stalled else "no majority has responded"
+    def stepped_down(self, term: int, has_majority: bool) -> None:
+        """Log why this leader has given up its term by itself. With a majority, only a stalled disk makes it do so."""
+        reason = "its disk has not finished a save" if has_majority else "no majority has responded"
         words = f"this node stepped down in term {term}: {reason} for an election timeout"
         self.history.add(ELECTION, words)
         _log.warn("{node}: {event}", node=self._node_id, event=words, term=term)

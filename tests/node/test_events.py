@@ -55,6 +55,22 @@ def test_a_leader_says_that_it_has_lost_the_majority() -> None:
     assert [expected] == warnings_of_a_leader(lambda cluster, _: [each.crash() for each in cluster.followers()])
 
 
+def test_a_stalled_leader_names_the_majority_if_that_made_it_step_down() -> None:
+    """With one follower, it keeps leading in spite of its disk."""
+
+    def stall_and_crash(cluster, leader):
+        first, second = cluster.followers()
+        first.crash()
+        cluster.run(1)
+        leader.writer.hang()
+        Outcome(leader.service.propose(set_command("a", "1")))
+        cluster.run(1)
+        second.crash()
+
+    [warning] = warnings_of_a_leader(stall_and_crash)
+    assert "no majority" in warning
+
+
 def test_a_leader_that_is_removed_does_not_warn() -> None:
     assert [] == warnings_of_a_leader(lambda _, leader: Outcome(leader.service.change_member(MemberChange.REMOVE, "node0")))
 
