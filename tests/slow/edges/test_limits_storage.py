@@ -136,7 +136,7 @@ def test_a_hit_is_at_most_one_request_that_writes(door, client, strategy, writes
     caller = getattr(limiter.storage._client, "_wrapped", limiter.storage._client)._caller
     door.done(limiter.hit(THREE, "opens the session"))
     methods, call = [], caller.call
-    monkeypatch.setattr(caller, "call", lambda request, *more: methods.append(request.method) or call(request, *more))
+    monkeypatch.setattr(caller, "call", lambda sent, *more, **named: methods.append(sent.method) or call(sent, *more, **named))
     for _ in range(10):
         door.done(limiter.hit(THREE, "ann"))
     assert ["POST"] * writes_count == [method for method in methods if method != "GET"]
