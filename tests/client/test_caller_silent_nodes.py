@@ -106,7 +106,7 @@ def test_a_failing_proxy_does_not_keep_the_timeouts_of_slow_nodes_short() -> Non
 
     def answer(received: ReceivedRequest) -> Deferred[Any]:
         is_down = received.node == cluster.nodes[0]
-        return succeed(Response(502, b"Bad Gateway")) if is_down else deferLater(cluster.clock, 0.8, cluster.answer, received)
+        return succeed(Response(502, b"Bad Gateway")) if is_down else deferLater(cluster.clock, 1.1, cluster.answer, received)
 
     cluster.faults.extend([answer] * 100)
     assert 0 == outcome_of(cluster, client_of(cluster, deadline_seconds=5).count("a"), 5)
