@@ -37,8 +37,11 @@ class Program:
     def __enter__(self):
         return self
 
-    def __exit__(self, *_) -> None:
+    def __exit__(self, error_type, *_) -> None:
+        status = self.process.poll()
         self.kill()
+        if error_type is not None:  # pytest shows this with the failure.
+            sys.stdout.write(f"--- the end of the log of {self.name} (exit status {status})\n{self.log()[-4000:]}\n")
 
     def log(self) -> str:
         return self.log_path.read_text("utf-8", "replace")

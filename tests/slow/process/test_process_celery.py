@@ -16,10 +16,26 @@ BEAT = ("celery", "-A", "shop", "beat", "--scheduler", "hraft.contrib.celery:Sch
 #: As with a crontab, each tick has a number that is the same for all beats. So the worker can tell a repetition.
 APPLICATION = """
 import os
+import time
+from pathlib import Path
 
 from celery import Celery
 from celery.beat import BeatLazyFunc
 from celery.schedules import BaseSchedule
+from kombu.transport import filesystem, virtual
+from kombu.utils.json import dumps
+
+
+class Broker(filesystem.Transport):
+    # Kombu's transport creates each file before it writes it, and a worker that reads an empty one ends.
+    class Channel(filesystem.Channel):
+        supports_fanout = False  # So the bindings stay in memory.
+        get_table = virtual.Channel.get_table
+
+        def _put(self, queue, payload, **_):
+            message = Path(f"{time.monotonic_ns()}_{os.getpid()}.{queue}.msg")
+            message.write_text(dumps(payload))
+            message.rename(self.data_folder_out / message)
 
 
 class Every(BaseSchedule):
@@ -41,8 +57,8 @@ def entry(seconds):
 
 
 app = Celery("shop", broker="filesystem://")
-folders = {"data_folder_in": "queue", "data_folder_out": "queue", "control_folder": "control"}
-app.conf.broker_transport_options = {**folders, "polling_interval": 0.1}
+app.conf.broker_transport = "shop:Broker"
+app.conf.broker_transport_options = {"data_folder_in": "queue", "data_folder_out": "queue", "polling_interval": 0.1}
 app.conf.worker_enable_remote_control = False
 app.conf.beat_schedule = {"quick": entry(0.5), "slow": entry(10)}
 app.conf.hraft_beat_ttl_seconds = 2
