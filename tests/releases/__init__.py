@@ -35,7 +35,12 @@ class Release(NamedTuple):
     feature_level: int
 
 
-RELEASES = {"0.1.0": Release("6b425c5722b9", 0), "0.2.0": Release("2eed63978d82", 1), "0.3.0": Release("15fa11ece959", 2)}
+RELEASES = {
+    "0.1.0": Release("6b425c5722b9", 0),
+    "0.2.0": Release("2eed63978d82", 1),
+    "0.3.0": Release("15fa11ece959", 2),
+    "0.4.0": Release("1968a8578c9a", 2),
+}
 
 
 def unpack_source(release: str, target: Path) -> Path:
