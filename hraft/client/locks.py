@@ -16,6 +16,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
+from typing import cast
 
 from msgspec import Struct
 
@@ -25,7 +26,7 @@ from hraft.client.driver import Latch
 from hraft.client.errors import ClientError, Closed, Compacted, LeaseLost, LeaseNotFound, LockLost, LockTimeout
 from hraft.client.leases import Lease, grant_lease
 from hraft.client.lock_queue import QueueEntry, in_order, is_entry, queue_prefix, read_queue
-from hraft.client.results import Change, GetDone, KeyValue, TxnResult
+from hraft.client.results import Change, GetDone, KeyValue, TxnDone, TxnResult
 from hraft.client.transactions import (
     Compare,
     Comparison,
@@ -34,6 +35,7 @@ from hraft.client.transactions import (
     Operation,
     Put,
     Ttl,
+    Txn,
     to_bytes,
     to_integer,
     to_seconds,
@@ -251,8 +253,11 @@ class Lock:
         fence, lease = self.fence, self.lease
         # A key that was overwritten keeps its create_revision, but is no longer attached to the lease.
         is_held = [fence.holds, Compare(fence.key).lease == lease.id]
+        # The loss of the lock also selects `otherwise`. A nested transaction counts for the limits, so reads do without one.
+        is_guarded = not all(isinstance(operation, Get) for operation in otherwise)
+        guarded = [Txn(is_held, otherwise)] if is_guarded else otherwise
         try:
-            done = await self._client.txn([*is_held, *compare], then, [Get(fence.key), *otherwise])
+            done = await self._client.txn([*is_held, *compare], then, [Get(fence.key), *guarded])
         except LeaseNotFound as error:
             if lease.is_held:  # Otherwise the error is about another lease, in `then`.
                 raise
@@ -264,7 +269,8 @@ class Lock:
         if pair is None or (pair.create_revision, pair.lease) != (fence.revision, lease.id):
             lease._release(is_lost=True)
             raise LockLost(f"the lock {self._display_name} was lost, and nothing was done")
-        return TxnResult(False, done.revision, done.results[1:])
+        results = done.results[1:]
+        return TxnResult(False, done.revision, cast(TxnDone, results[0]).results if is_guarded else results)
 
     async def put(self, key: str | bytes, value: str | bytes) -> TxnResult:
         """Set a key only if the lock is still held. Raises LockLost if it is not."""

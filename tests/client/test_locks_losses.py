@@ -6,6 +6,9 @@ from twisted.internet.defer import CancelledError
 from twisted.internet.task import deferLater
 
 from hraft.client.errors import LockLost, LockTimeout
+from hraft.client.results import DeleteDone, GetDone
+from hraft.client.transactions import Compare, Get, Increment, Put, Txn
+from hraft.client.transactions import Delete as DeleteKey
 from hraft.kv.commands import Delete, RevokeLease, Set
 from tests.client.client_cases import ClientTestCase
 
@@ -43,6 +46,53 @@ class BlockTests(ClientTestCase):
         self.done(self.block(id, raise_if_lost=True))
         self.done(self.block(lambda lock: self.done(lock.release()), raise_if_lost=True))
         self.fails(ZeroDivisionError, self.block(lambda lock: (lock.lease._release(is_lost=True), 1 / 0), raise_if_lost=True))
+
+
+class TransactionTests(ClientTestCase):
+    NEVER = (Compare("report").version == 99,)
+    WRITES = (Put("report", "old"), DeleteKey("report"), Increment("count"), Txn(NEVER, otherwise=[Put("report", "old")]))
+
+    def assert_a_lost_holder_writes_nothing(self, hold, write):
+        for lose in (
+            lambda lease_id, key: RevokeLease(lease_id),
+            lambda lease_id, key: Delete(key),
+            lambda lease_id, key: Set(key, b""),
+        ):
+            for operation in self.WRITES:
+                self.setUp()
+                holder = hold()
+                self.done(self.client.put("report", "new"))
+                self.cluster.apply(lose(self.done(self.client.get(holder.fence.key)).lease, holder.fence.key))
+                revision = self.cluster.store.revision
+                self.fails(LockLost, write(holder, operation))
+                self.assertEqual(revision, self.cluster.store.revision, operation)
+
+    def held_lock(self):
+        lock = self.client.lock("jobs")
+        self.done(lock.acquire())
+        return lock
+
+    def won_election(self):
+        election = self.client.elect("jobs")
+        self.done(election.campaign("me"))
+        return election
+
+    def test_a_lost_lock_executes_neither_branch(self):
+        for compare in ((), self.NEVER):
+            self.assert_a_lost_holder_writes_nothing(self.held_lock, lambda lock, one, c=compare: lock.txn([one], c, [one]))
+
+    def test_a_lost_leadership_executes_no_branch_of_a_nested_transaction(self):
+        self.assert_a_lost_holder_writes_nothing(
+            self.won_election, lambda election, one: election.txn([Txn(self.NEVER, [one], [one])])
+        )
+
+    def test_a_held_lock_returns_the_results_of_otherwise_as_the_client_does(self):
+        lock = self.held_lock()
+        self.done(self.client.put("report", "new"))
+        done = self.done(lock.txn([], self.NEVER, [Get("report"), DeleteKey("report")]))
+        self.assertEqual((False, self.cluster.store.revision), (done.succeeded, done.revision))
+        self.assertEqual([GetDone, DeleteDone], list(map(type, done.results)))
+        self.assertIsNone(self.done(self.client.get("report")))
 
 
 class CallbackTests(ClientTestCase):

@@ -9,7 +9,7 @@ from typing import cast
 
 from hraft.client.errors import ClientError
 from hraft.client.once import JobRun
-from hraft.client.transactions import Fence, Put
+from hraft.client.transactions import Compare, Fence, Put
 from hraft.simulation.clients.jobs import cancelled_after, tolerating
 from hraft.simulation.clients.plan import JOBS_SECONDS
 from hraft.simulation.clients.program import Program
@@ -58,7 +58,11 @@ async def lock(
             for _ in range(random.randint(1, 4)):
                 with program.write() as write:
                     write.holds = _is_holder(program, _queue(name), fence, limit, began_at_seconds)
-                    await wanted.put(GUARDED + name.encode(), str(write.number))
+                    key, value = GUARDED + name.encode(), str(write.number)
+                    if write.number % 2:
+                        await wanted.put(key, value)
+                    else:
+                        await wanted.txn([], [Compare(key).version < 0], otherwise=[Put(key, value)])
                 await asyncio.sleep(random.uniform(0, 6))
 
 
