@@ -131,7 +131,8 @@ class CommandLine(click.Group):
             sys.stdout.reconfigure(errors="backslashreplace")
         code: Any
         try:
-            code = super().main(*arguments, **{**options, "standalone_mode": False})
+            # On Windows, click would expand variables and wildcards in keys and values.
+            code = super().main(*arguments, **{**options, "standalone_mode": False, "windows_expand_args": False})
         except click.ClickException as error:
             code = error.exit_code
             try:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import ntpath
 import os
 import signal
 import subprocess
@@ -15,6 +16,7 @@ from typing import Any
 from unittest import TestCase
 from unittest.mock import patch
 
+import pytest
 from click.testing import CliRunner
 
 from hraft import __version__
@@ -174,3 +176,18 @@ class CompletionTests(TestCase):
         environment = {**os.environ, **asked, "PYTHONPATH": str(root)}
         done = subprocess.run([sys.executable, "-m", "hraft"], capture_output=True, text=True, env=environment, timeout=120)
         self.assertEqual(["plain,replay"], done.stdout.split())
+
+
+def test_arguments_are_not_expanded_on_windows(tmp_path, monkeypatch):
+    """Click expands variables and wildcards there, but only in the arguments that it takes from `sys.argv` itself."""
+    (tmp_path / "notes.txt").touch()
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("WORD", "expanded")
+    monkeypatch.setattr("click.core.os", SimpleNamespace(**{**vars(os), "name": "nt"}))
+    monkeypatch.setattr("click.utils.os", SimpleNamespace(**{**vars(os), "path": ntpath}))
+    for word in ("pa$$word", "*", "~", "$WORD", "%WORD%", "notes.tx?"):
+        client = DoubleClient(put=PutResult(b"a", 7, 7, 1))
+        monkeypatch.setattr(sys, "argv", ["hraft", "put", word, word])
+        with pytest.raises(SystemExit):
+            main(prog_name="hraft", obj=DoubleSession(client, Printing(False, io.StringIO())))
+        assert [(word.encode(), word.encode())] == [arguments[:2] for _, arguments, _ in client.asked]
