@@ -7,16 +7,28 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from glob import escape, glob
 
 from hraft.errors import BadCommand, Compacted, DirectoryUnusable, FormatUnknown, LogCorrupted, in_words
 from hraft.kv.commands import decode_command
 from hraft.kv.store import KeyValueStore
 from hraft.raft.types import ORIGIN, Configuration, Entry, EntryId, EntryKind, Snapshot
-from hraft.storage.directory import Identity, lock_directory, read_identity
-from hraft.storage.files import File, FileSystem, LocalFile, LocalFileSystem
+from hraft.storage.commit_note import read_commit_note
+from hraft.storage.directory import (
+    DataDirectory,
+    Identity,
+    has_data,
+    lock_directory,
+    missing_identity,
+    missing_log,
+    read_identity,
+)
+from hraft.storage.files import File, FileSystem, LocalFile, LocalFileSystem, after_a_loss
 from hraft.storage.log import SEGMENT_NAME, FoundLog, LogDamaged, read_log
+from hraft.storage.log_end import read_log_end
+from hraft.storage.missing_files import missing_beginning, missing_end
 from hraft.storage.snapshots import SNAPSHOT_NAME, Layout, read_layout, read_lines, snapshot_name, verified, verify
 
 
@@ -75,7 +87,10 @@ class FoundSegment:
 
 @dataclass(frozen=True, slots=True)
 class Contents:
-    """The contents of a data directory. `log` ends before the `damage`, if there is any."""
+    """The contents of a data directory. `log` ends before the `damage`, if there is any.
+
+    `gap` describes missing entries between the newest valid snapshot and the log, and `lost_end` those after the log.
+    """
 
     path: str
     identity: Identity
@@ -83,6 +98,8 @@ class Contents:
     damage: LogDamaged | None
     segments: tuple[FoundSegment, ...]
     snapshots: tuple[FoundSnapshot, ...]
+    gap: str
+    lost_end: str
 
     @property
     def newest(self) -> Snapshot | None:
@@ -103,20 +120,16 @@ class Contents:
             return log.entries[index + 1 - log.first_index :]
         return ()
 
-    @property
-    def missing(self) -> tuple[int, int] | None:
-        """The first and last index of a gap between the newest valid snapshot and the log; None if there is no gap."""
-        covered_index = self.newest.index if self.newest else 0
-        return (covered_index + 1, self.log.reaches_index - 1) if self.log.reaches_index > covered_index + 1 else None
 
-
-def read_contents(path: str) -> Contents:
-    """Read and verify all files.
+def read_contents(path: str, identity: Identity | None = None) -> Contents:
+    """Read and verify all files. If an `identity` is given, node.json is not needed.
 
     Raises DirectoryUnusable if this is not a data directory, LogCorrupted if the file names are inconsistent, and FormatUnknown.
     """
     files = ReadOnlyFileSystem()
-    identity = read_identity(files, path)
+    identity = identity or read_identity(files, path)
+    if identity is None and has_data(path):
+        raise DirectoryUnusable(missing_identity(path))
     if identity is None:
         raise DirectoryUnusable(
             f"{path} is not the data directory of a node: node.json is missing; pass the path that the node was started with"
@@ -126,9 +139,21 @@ def read_contents(path: str) -> Contents:
         covered_index = max((each.snapshot.index for each in snapshots if each.snapshot is not None), default=0)
         log, damage = _read_log(files, f"{path}/log", covered_index)
         segments = _segments(files, f"{path}/log", log)
+        end, committed = read_log_end(files, path, identity.cluster_id), read_commit_note(files, f"{path}/log")
     except OSError as error:
         raise DirectoryUnusable(f"{path} cannot be read: {in_words(error)}") from error
-    return Contents(path, identity, log, damage, segments, snapshots)
+    lost_end = "" if damage else missing_end(path, log, covered_index, end, committed)
+    return Contents(path, identity, log, damage, segments, snapshots, missing_beginning(path, log, covered_index, end), lost_end)
+
+
+def guess_cluster_id(path: str) -> str:
+    """Return the cluster that the other files of a directory without node.json name; empty if none does."""
+    files = ReadOnlyFileSystem()
+    for name in sorted(glob(f"{escape(path)}/snapshots/*.jsonl"), reverse=True):
+        with suppress(LogCorrupted), _opened(name) as (_, layout):
+            return layout.cluster_id
+    end = read_log_end(files, path, None)
+    return "" if end is None else end.cluster_id
 
 
 def _read_log(files: FileSystem, directory: str, covered_index: int) -> tuple[FoundLog, LogDamaged | None]:
@@ -213,7 +238,10 @@ def state_at(contents: Contents, index: int | None = None) -> State:
     if index is not None and not last.index <= index <= newest_index:
         raise Compacted(_out_of_reach(contents, index))
     if snapshot is None and not entries:
-        raise Compacted(f"{contents.path} contains no usable state: no valid snapshot, and no log that begins with entry 1")
+        raise Compacted(
+            f"{contents.path} contains no usable state: no valid snapshot, and no log that begins with entry 1; use another "
+            "member, `hraft restore` with a backup, or an empty directory for a new cluster"
+        )
     store = _restored(contents, snapshot) if snapshot else KeyValueStore()
     configuration = snapshot.configuration if snapshot else Configuration()
     skipped, repairs = [], store.use_feature_level(configuration.feature_level)
@@ -276,10 +304,6 @@ def _out_of_reach(contents: Contents, index: int) -> str:
 # --- diagnosis --------------------------------------------------------------------------------------
 
 
-_REPLACE = (
-    "do not put an older copy in its place; if the cluster still has a majority, run `hraft members replace` for "
-    "this node, and start it with an empty data directory"
-)
 _TORN = "the last write was interrupted and was probably never acknowledged; the next start removes it"
 _COVERED = "a valid snapshot contains all lost entries, so the next start ignores this; check the disk"
 _SET_ASIDE = "the log contains the entries before it; the next start renames it"
@@ -296,27 +320,36 @@ class Diagnosis:
 
 def verdicts_of(contents: Contents) -> tuple[Diagnosis, ...]:
     """Return all differences from a directory after a clean stop, damage first."""
-    found = [*_of_log(contents), *_of_snapshots(contents), *_of_state(contents), *_of_commands(contents)]
+    checks = (_of_directory, _of_log, _of_snapshots, _of_state, _of_commands)
+    found = [verdict for check in checks for verdict in check(contents)]
     return tuple(sorted(found, key=lambda verdict: not verdict.is_damage))
+
+
+def _of_directory(contents: Contents) -> list[Diagnosis]:
+    """Find the reasons for which a node refuses a directory whose files are valid."""
+    directory = DataDirectory(contents.path)
+    directory.identity = contents.identity
+    mark = directory.mark()
+    found = [] if mark is None else [Diagnosis(*mark, True)]
+    is_explained = contents.damage or contents.lost_end or directory.is_founding
+    if contents.newest is None and contents.log.next_index == 1 and not is_explained:
+        found.append(Diagnosis(*missing_log(contents.path, contents.identity), True))
+    return found
 
 
 def _of_log(contents: Contents) -> list[Diagnosis]:
     log, path, found = contents.log, contents.path, []
     if contents.damage is not None:
-        advice = f"replace this node; if no other member of the cluster is left, `hraft recover {path}` shows what can be saved"
-        found.append(Diagnosis(str(contents.damage), advice, True))
+        found.append(Diagnosis(contents.damage.problem, after_a_loss(path), True))
     for problem in log.covered:
         found.append(Diagnosis(problem, _COVERED, False))
-    if log.torn is not None:
+    if log.torn is not None and not contents.lost_end:
         problem = f"{path}/log/{log.torn.name}, byte {log.torn.end} of {log.torn.size}: batch {log.torn.batch} is incomplete"
         found.append(Diagnosis(problem, _TORN, False))
-    if contents.missing is not None:
-        first, last = contents.missing
-        problem = f"{path}/log begins with entry {last + 1}, but no valid snapshot covers the entries {first} to {last}"
-        found.append(Diagnosis(problem, _REPLACE, True))
+    found += [Diagnosis(problem, after_a_loss(path), True) for problem in (contents.gap, contents.lost_end) if problem]
     newest = contents.newest
     is_void = newest is not None and log.segments and log.next_index != newest.index + 1 and not contents.entries_after(newest)
-    if newest is not None and is_void and contents.missing is None and not _ends_with(contents):
+    if newest is not None and is_void and not contents.gap and not contents.lost_end and not _ends_with(contents):
         problem = f"{path}/log ends with entry {log.next_index - 1}, before the snapshot of entry {newest.index}"
         found.append(
             Diagnosis(problem, "the installation of a snapshot was interrupted; the next start begins a new log after it", False)
@@ -337,8 +370,8 @@ def _of_snapshots(contents: Contents) -> list[Diagnosis]:
         if each.snapshot is not None:
             continue
         is_newer = int(each.name[:20]) > newest_index
-        if is_newer and contents.missing is not None:
-            found.append(Diagnosis(each.problem, _REPLACE, True))
+        if is_newer and contents.gap:
+            found.append(Diagnosis(each.problem, after_a_loss(contents.path), True))
         elif is_newer:
             found.append(Diagnosis(each.problem, _SET_ASIDE, False))
         else:
@@ -356,7 +389,7 @@ def _of_state(contents: Contents) -> list[Diagnosis]:
         if has_store(path):
             read_store(path)
     except LogCorrupted as error:
-        return [Diagnosis(str(error), _REPLACE, True)]
+        return [Diagnosis(str(error), after_a_loss(contents.path), True)]
     return []
 
 

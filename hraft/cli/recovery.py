@@ -4,16 +4,26 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from time import time_ns
 from uuid import uuid4
 
-from hraft.cli.data_directory import Contents, State, held, read_contents, read_store, shown_entry, state_at
-from hraft.errors import DirectoryUnusable, FormatUnknown
+from hraft.cli.data_directory import (
+    Contents,
+    ReadOnlyFileSystem,
+    State,
+    guess_cluster_id,
+    held,
+    read_contents,
+    read_store,
+    shown_entry,
+    state_at,
+)
+from hraft.errors import DirectoryUnusable, FormatUnknown, LogCorrupted
 from hraft.kv.store import KeyValueStore
 from hraft.net.addresses import parse_advertised
 from hraft.raft.types import EntryId, Snapshot
-from hraft.storage.directory import FORMATS, Identity, is_empty, make_directories, write_identity
+from hraft.storage.directory import FORMATS, Identity, has_data, is_empty, make_directories, read_identity, write_identity
 from hraft.storage.files import LocalFileSystem
 from hraft.storage.storage import INDEX_NANOSECONDS, Storage, begin_cluster
 
@@ -110,8 +120,10 @@ class Recovery:
         contents, state, identity = self.contents, self.state, self.contents.identity
         members = state.configuration.members
         others = [f"{each} at {members[each]}" for each in members if each != identity.node_id]
-        damage = f"; its log is damaged, and everything after the damage is ignored: {contents.damage}" if contents.damage else ""
-        missing = "; the log entries after a gap are ignored" if contents.missing else ""
+        damage = contents.damage and contents.damage.problem
+        damage = f"; its log is damaged, and everything after the damage is ignored: {damage}" if damage else ""
+        missing = "; the log entries after a gap are ignored" if contents.gap else ""
+        missing += f"; later entries are lost, because {contents.lost_end}" if contents.lost_end else ""
         keys = f"{state.store.count()} keys, revision {state.store.revision}"
         has = f"up to entry {state.last.index} of term {state.last.term}, {keys}"
         return (
@@ -134,8 +146,11 @@ class Recovery:
 
 def planned_recovery(path: str, raft_address: str | None, skips_unsupported: bool = False) -> Recovery:
     """Plan the recovery of a directory. Raises DirectoryUnusable, FormatUnknown, LogCorrupted, Compacted or BadAddress."""
-    contents = read_contents(path)
+    is_known = _has_identity(path)
+    contents = read_contents(path, None if is_known else Identity(guess_cluster_id(path) or uuid4().hex, ""))
     state = state_at(contents)
+    if not is_known:
+        contents = replace(contents, identity=Identity(contents.identity.cluster_id, _own_id(path, state, raft_address)))
     if state.skipped and not skips_unsupported:
         raise FormatUnknown(
             f"{path}: the log contains {len(state.skipped)} commands that this version does not support, so they would be "
@@ -147,6 +162,24 @@ def planned_recovery(path: str, raft_address: str | None, skips_unsupported: boo
     if address is None:
         raise DirectoryUnusable(f"{path}: {node_id} was not a member at entry {state.last.index}; pass its address with --raddr")
     return Recovery(contents, state, str(parse_advertised(address)))
+
+
+def _has_identity(path: str) -> bool:
+    """Return false if a directory has data, but its node.json is missing or damaged."""
+    try:
+        return read_identity(ReadOnlyFileSystem(), path) is not None or not has_data(path)
+    except LogCorrupted:
+        return False
+
+
+def _own_id(path: str, state: State, raft_address: str | None) -> str:
+    """Return the member that a directory without node.json belongs to: the only one, or the one at that address."""
+    members = state.configuration.members
+    candidates = [member for member, address in members.items() if len(members) == 1 or address == raft_address]
+    if not candidates:
+        listed = ", ".join(f"{address} for {member}" for member, address in members.items())
+        raise DirectoryUnusable(f"{path}/node.json is missing or damaged; pass the address of its member with --raddr: {listed}")
+    return candidates[0]
 
 
 # --- restoring a backup -----------------------------------------------------------------------------

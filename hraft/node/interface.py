@@ -124,3 +124,5 @@ class Precautions(msgspec.Struct, frozen=True):
     log_growth_bytes: int | None = None
     #: During an upgrade, a node checks these commands only after it has applied all acknowledged writes.
     level_depends_on_state: Callable[[bytes], bool] = lambda command: False
+    #: Checks the files of the data directory that are no part of the storage. Blocks. Raises StorageFailed.
+    check_directory: Callable[[], None] | None = None

@@ -215,6 +215,9 @@ class SimulatedFile:
     def size(self) -> int:
         return len(self._inode.current)
 
+    def is_at_path(self) -> bool:
+        return self._disk._inode(self.path) is self._inode
+
     def read(self, offset: int, length: int) -> bytes:
         self._disk._begin("read", self.path)
         return bytes(self._inode.current[offset : offset + length])

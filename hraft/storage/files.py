@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import errno
 import os
-from contextlib import suppress
+import shlex
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from types import TracebackType
 from typing import Protocol
 
@@ -26,6 +28,9 @@ class File(Protocol):
     def path(self) -> str: ...
 
     def size(self) -> int: ...
+
+    def is_at_path(self) -> bool:
+        """Return whether `path` still leads to this file. Raises FileNotFoundError if it leads to none."""
 
     def read(self, offset: int, length: int) -> bytes:
         """Return `length` bytes, or fewer at the end of the file."""
@@ -73,6 +78,9 @@ class LocalFile:
 
     def size(self) -> int:
         return os.fstat(self._descriptor).st_size
+
+    def is_at_path(self) -> bool:
+        return os.path.samestat(os.fstat(self._descriptor), os.stat(self.path))
 
     def read(self, offset: int, length: int) -> bytes:
         # One pread returns at most 2 GiB, and some file systems return fewer bytes than are available.
@@ -188,6 +196,9 @@ class MemoryFile:
 
     def size(self) -> int:
         return len(self._data)
+
+    def is_at_path(self) -> bool:
+        return True
 
     def read(self, offset: int, length: int) -> bytes:
         return bytes(self._data[offset : offset + length])
@@ -318,6 +329,30 @@ def is_full(error: OSError) -> bool:
     return error.errno in (errno.ENOSPC, errno.EDQUOT)
 
 
+@contextmanager
+def unless_out_of_descriptors() -> Iterator[None]:
+    """End a periodic check early if no more files can be opened. That says nothing about the disk."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno not in (errno.EMFILE, errno.ENFILE):
+            raise
+
+
+def replaced(path: str) -> FileNotFoundError:
+    """Return the error for a file of a running node in whose place there is another or a shorter one."""
+    return FileNotFoundError(errno.ENOENT, "the file was replaced", path)
+
+
+def after_a_loss(directory: str) -> str:
+    """Return what an operator can do about a data directory that lacks acknowledged data."""
+    return (
+        "Keep this directory, and do not use an older copy of it. If the other members are a majority, run `hraft members "
+        "replace` for this node, and start it with an empty data directory and --join. Otherwise, "
+        f"`hraft recover {shlex.quote(directory)}` shows what is left: docs/recovery.md#missing-files"
+    )
+
+
 class FailStop:
     """A context manager around all disk access of one storage, which stops using a disk after its first failure.
 
@@ -325,7 +360,8 @@ class FailStop:
     because the data on disk is unknown. All threads share one instance.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, directory: str) -> None:
+        self._directory = directory
         self._reason = ""
 
     @property
@@ -339,6 +375,12 @@ class FailStop:
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         if isinstance(error, StorageFailed):
             self._reason = str(error)
+        elif isinstance(error, FileNotFoundError):
+            self._reason = (
+                f"{error.filename} was deleted, moved or replaced while the node was running. A copy that was made meanwhile may "
+                f"lack acknowledged writes. Run `hraft log verify {shlex.quote(self._directory)}` before you start the node again"
+            )
+            raise StorageFailed(self._reason) from error
         elif isinstance(error, OSError):
             if is_full(error):
                 raise StorageFull(f"the disk is full: {error}; free disk space, and the write is repeated") from error

@@ -11,8 +11,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import lru_cache
+from os.path import dirname
 from typing import NamedTuple, NoReturn
 from zlib import crc32
 
@@ -21,7 +22,7 @@ import msgspec
 from hraft.errors import BadMessage, LogCorrupted, StorageFailed, StorageFull
 from hraft.raft.codec import decode_entries, encode_entries
 from hraft.raft.types import Entry, HardState
-from hraft.storage.files import File, FileSystem, is_full, sync, sync_directory, write_all
+from hraft.storage.files import File, FileSystem, after_a_loss, is_full, replaced, sync, sync_directory, write_all
 
 #: A new segment is created when the last one reaches this size.
 SEGMENT_BYTES = 16 * 1024 * 1024
@@ -114,11 +115,8 @@ def find_other_header(data: bytes, offset: int, number: int) -> int | None:
 
 SEGMENT_NAME = re.compile(r"(\d{20})-(\d{20})\.jsonl")
 PADDING = b"\n"
-
-_ADVICE = (
-    "These entries may be committed, so hraft does not remove them. "
-    "Do not put an older copy in its place: run `hraft members replace` for this node, and start it with an empty data directory"
-)
+#: The last bytes of every batch.
+_BATCH_END = b"}\n"
 
 
 def segment_name(batch: int, index: int) -> str:
@@ -133,8 +131,8 @@ def segment_name(batch: int, index: int) -> str:
 class LogDamaged(LogCorrupted):
     """The segment `name` is damaged. `found` is the valid log before the damage."""
 
-    def __init__(self, problem: str, name: str, found: FoundLog) -> None:
-        super().__init__(f"{problem}. {_ADVICE}.")
+    def __init__(self, problem: str, advice: str, name: str, found: FoundLog) -> None:
+        super().__init__(f"{problem}. These entries may be committed, so hraft does not remove them. {advice}")
         #: The location and the kind of damage, without the advice to the operator.
         self.problem = problem
         self.name = name
@@ -257,9 +255,11 @@ class _LogReader:
     def _read_batches(self, segment: Segment, first_batch: int, is_last: bool) -> None:
         found = self.found
         if first_batch != found.last_batch + 1:
-            self._raise_damaged(
-                0, f"begins with batch {first_batch}, but the segments before it end with batch {found.last_batch}"
-            )
+            problem = f"begins with batch {first_batch}, but the segments before it end with batch {found.last_batch}"
+            if first_batch > found.last_batch:
+                missing = f"{self._directory}/{found.last_batch + 1:020d}-*.jsonl"
+                problem += f": {missing} is missing, or {found.segments[-1].name} is an earlier copy"
+            self._raise_damaged(0, problem)
         while segment.end < len(self._data):
             batch = decode_batch(self._data, segment.end)
             if isinstance(batch, str):
@@ -336,7 +336,8 @@ class _LogReader:
 
     def _raise_damaged(self, offset: int, problem: str) -> NoReturn:
         line = self._data.count(b"\n", 0, offset) + 1
-        raise LogDamaged(f"{self._directory}/{self._name}, line {line}, byte {offset}: {problem}", self._name, self.found)
+        where = f"{self._directory}/{self._name}, line {line}, byte {offset}"
+        raise LogDamaged(f"{where}: {problem}", after_a_loss(dirname(self._directory)), self._name, self.found)
 
 
 def _is_padding(data: bytes, offset: int) -> bool:
@@ -371,9 +372,60 @@ class Journal:
         self._file: File | None = None
         #: Size of the last segment's file in bytes, including padding.
         self._allocated = 0
+        #: Where a batch of the last segment ended at the previous `check_files`.
+        self._checked_end = 0
         if self._segments:
             self._file = file_system.open(self._path(self._segments[-1]))
-            self._allocated = self._file.size()
+            self._allocated, self._checked_end = self._file.size(), self._segments[-1].end
+
+    @property
+    def last_batch(self) -> int:
+        """The number of the last batch; 0 if there is none."""
+        return self._last_batch
+
+    @property
+    def first_segment(self) -> str:
+        """The name of the oldest segment; empty if there is none."""
+        return self._segments[0].name if self._segments else ""
+
+    @property
+    def last_segment(self) -> str:
+        """The name of the segment with the last batch; empty if there is none."""
+        return self._segments[-1].name if self._segments else ""
+
+    def sync(self) -> None:
+        """Make the log durable as it was found. A killed process may have written its last batch without syncing it."""
+        if self._file is not None:
+            sync(self._file)
+            sync_directory(self._file_system, self._directory)
+
+    def repair(self, torn: TornTail | None) -> None:
+        """Remove a torn tail durably, so that the next batch follows a valid one."""
+        if torn is None:
+            return
+        if torn.end == 0:
+            self._file_system.remove(f"{self._directory}/{torn.name}")
+            sync_directory(self._file_system, self._directory)
+            return
+        assert self._file is not None
+        self._file.truncate(torn.end)
+        sync(self._file)
+        self._allocated = torn.end
+
+    def check_files(self) -> None:
+        """Raise FileNotFoundError if a segment is gone, or was replaced or shortened, so that a start would not find it whole."""
+        self._file_system.listdir(self._directory)
+        if self._file is None:
+            return
+        if not self._file.is_at_path():
+            raise replaced(self._file.path)
+        # After a copy was written over the file, the next batch leaves a hole, but the end looks right again.
+        _check_batch_end(self._file, self._checked_end)
+        self._checked_end = self._segments[-1].end
+        for segment in self._segments:
+            with closing(self._file_system.open(self._path(segment))) as file:
+                if segment.end:  # Otherwise it is damaged, and waits for the compaction.
+                    _check_batch_end(file, segment.end)
 
     def append(self, hard_state: HardState, truncate_from: int | None = None, entries: Sequence[Entry] = ()) -> None:
         """Write one batch durably. `truncate_from` is the first index to remove before `entries` are appended."""
@@ -470,7 +522,7 @@ class Journal:
         sync_directory(self._file_system, self._directory)
         self.close()
         self._segments.append(segment)
-        self._file = file
+        self._file, self._checked_end = file, segment.end
 
     def _undo_segment(self, path: str, error: OSError) -> NoReturn:
         if not is_full(error):
@@ -494,22 +546,10 @@ class Journal:
         return f"{self._directory}/{segment.name}"
 
 
-def repair(file_system: FileSystem, directory: str, found: FoundLog) -> None:
-    """Remove a torn tail durably, so that the next batch follows a valid one."""
-    torn = found.torn
-    if torn is None:
-        return
-    path = f"{directory}/{torn.name}"
-    if torn.end == 0:
-        file_system.remove(path)
-        sync_directory(file_system, directory)
-        return
-    file = file_system.open(path)
-    try:
-        file.truncate(torn.end)
-        sync(file)
-    finally:
-        file.close()
+def _check_batch_end(file: File, end: int) -> None:
+    """Raise FileNotFoundError unless a batch ends at this offset. An earlier copy can have the same size, because of padding."""
+    if file.read(end - len(_BATCH_END), len(_BATCH_END)) != _BATCH_END:
+        raise replaced(file.path)
 
 
 def _check_order(first_index: int, next_index: int, entries: Sequence[Entry]) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, suppress
 from threading import RLock
 from zlib import crc32
 
@@ -19,7 +19,7 @@ from hraft import limits
 from hraft.errors import BadMessage, FormatUnknown, LogCorrupted
 from hraft.raft.codec import decode_snapshot, encode_snapshot
 from hraft.raft.types import EntryId, Snapshot
-from hraft.storage.files import FailStop, File, FileSystem, is_full, sync, sync_directory, write_all
+from hraft.storage.files import FailStop, File, FileSystem, is_full, replaced, sync, sync_directory, write_all
 
 SNAPSHOTS_KEPT_COUNT = 2
 #: A snapshot is synced after every so many bytes, so that log writes do not wait for one large sync.
@@ -302,8 +302,18 @@ class Snapshots:
         """Remove old snapshots."""
         with self._lock:
             while len(self._names) > SNAPSHOTS_KEPT_COUNT:
-                self._file_system.remove(self._path(self._names[0]))
+                with suppress(FileNotFoundError):  # No start needs it, so it does no harm if an operator has deleted it.
+                    self._file_system.remove(self._path(self._names[0]))
                 del self._names[0]
+
+    def check_files(self) -> None:
+        """Raise FileNotFoundError if the directory or the newest snapshot is gone, or if that has lost its end."""
+        self._file_system.listdir(self._directory)
+        with self._lock:
+            if self._newest is not None:
+                with closing(self._file_system.open(self._path(snapshot_name(self._newest.id)))) as file:
+                    if not _FOOTER.search(file.read(max(0, file.size() - FOOTER_BYTES), FOOTER_BYTES)):
+                        raise replaced(file.path)
 
     @contextmanager
     def read(self, snapshot: Snapshot) -> Iterator[Iterator[bytes]]:

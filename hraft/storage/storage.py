@@ -7,7 +7,7 @@ newest snapshot or is replaced by it. docs/disk-format.md describes the recovery
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 
 import msgspec
 
@@ -15,10 +15,12 @@ from hraft import limits
 from hraft.errors import LogCorrupted
 from hraft.feature_level import FEATURE_LEVEL
 from hraft.raft.types import ORIGIN, Configuration, Entry, EntryId, HardState, Save, Snapshot
-from hraft.storage.commit_note import read_commit_note, write_commit_note
-from hraft.storage.files import FailStop, FileSystem, sync_directory
-from hraft.storage.log import SEGMENT_BYTES, SEGMENT_PADDING_BYTES, FoundLog, Journal, read_log, repair
-from hraft.storage.snapshots import FoundSnapshots, ReceivedSnapshot, SnapshotFile, Snapshots, encode
+from hraft.storage.commit_note import read_commit_note, remove_commit_note, write_commit_note
+from hraft.storage.files import FailStop, FileSystem, after_a_loss, is_full, sync_directory, unless_out_of_descriptors
+from hraft.storage.log import SEGMENT_BYTES, SEGMENT_PADDING_BYTES, FoundLog, Journal, read_log
+from hraft.storage.log_end import LogEnd, read_log_end, write_log_end
+from hraft.storage.missing_files import missing_beginning, missing_end
+from hraft.storage.snapshots import FoundSnapshots, ReceivedSnapshot, SnapshotFile, Snapshots, encode, snapshot_name
 
 #: A cluster that must not repeat the indexes and revisions of an earlier one continues at the present time in this unit. No
 #: cluster writes faster than this clock.
@@ -70,8 +72,13 @@ class Storage:
         segment_bytes: int = SEGMENT_BYTES,
         padding_bytes: int = SEGMENT_PADDING_BYTES,
         pace: Callable[[Iterable[bytes]], Iterator[bytes]] = iter,
+        start: int = 0,
     ) -> None:
-        """`pace` wraps the iterators over a snapshot's lines. It can slow them down to leave CPU time for other threads."""
+        """`pace` wraps the iterators over a snapshot's lines. It can slow them down to leave CPU time for other threads.
+
+        `start` is the result of `DataDirectory.count_start`.
+        """
+        self._start = start
         self._file_system = file_system
         self._path = path
         self._cluster_id = cluster_id
@@ -79,9 +86,11 @@ class Storage:
         self._segment_bytes = segment_bytes
         self._padding_bytes = padding_bytes
         self._pace = pace
-        self._fail_stop = FailStop()
+        self._fail_stop = FailStop(path)
         self._snapshots = Snapshots(file_system, f"{path}/snapshots", cluster_id, self._fail_stop, pace)
         self._journal: Journal | None = None
+        #: The segment that `log_end` names durably.
+        self._noted_segment = ""
 
     def recover(self) -> Recovered:
         """Read the stored state and remove a torn tail durably. Call this once, before any other method.
@@ -96,16 +105,25 @@ class Storage:
             newest = snapshots.newest
             covered_index = newest.index if newest else 0
             log = read_log(self._file_system, self._log_path, covered_index - limits.KEPT_ENTRIES_COUNT, covered_index)
-            self._check_no_gap(log, snapshots)
-            notes = (*self._torn_notes(log), *self._covered_notes(log, covered_index), *self._damaged_notes(snapshots))
-            repair(self._file_system, self._log_path, log)
+            end = read_log_end(self._file_system, self._path, self._cluster_id)
+            committed = read_commit_note(self._file_system, self._log_path)
+            self._check_complete(log, snapshots, end, committed)
+            notes = (*self._torn_notes(log, end), *self._covered_notes(log, covered_index), *self._damaged_notes(snapshots))
+            journal = self._journal = Journal(self._file_system, self._log_path, log, self._segment_bytes, self._padding_bytes)
+            # Only what is durable may be noted, and no note may name a torn tail once that is removed.
+            journal.sync()
+            sync_directory(self._file_system, f"{self._path}/snapshots")
+            self._note_end(journal, is_durable=True)
+            if committed.index > max(covered_index, log.next_index - 1):
+                remove_commit_note(self._file_system, self._log_path)
+            journal.repair(log.torn)
             self._snapshots.set_aside(snapshots)
-            self._journal = Journal(self._file_system, self._log_path, log, self._segment_bytes, self._padding_bytes)
             if newest is None:
                 found = Recovered(log.hard_state, None, ORIGIN, log.entries, notes)
             else:
-                found = self._match_log_to_snapshot(self._journal, log, newest, notes)
-            return msgspec.structs.replace(found, committed=read_commit_note(self._file_system, self._log_path))
+                found = self._match_log_to_snapshot(journal, log, newest, notes)
+                self._note_new_segment(journal)
+            return msgspec.structs.replace(found, committed=committed)
 
     def save(self, save: Save) -> None:
         """Write the hard state (the term and the vote), entries and truncation durably.
@@ -118,11 +136,34 @@ class Storage:
                 self._snapshots.install(save.install.snapshot)
                 if not save.install.keep_suffix:
                     journal.reset(save.hard_state, save.install.snapshot.index + 1, save.entries)
+                    self._note_new_segment(journal)
                     return
             journal.append(save.hard_state, save.truncate_from, save.entries)
+            self._note_new_segment(journal)
+
+    def check_files(self) -> None:
+        """Raise StorageFailed if a file was deleted, moved or replaced, so that a start would not find all that was saved.
+
+        This also records how far the log has reached. Call it from the thread of `save`.
+        """
+        journal = self._opened()
+        with self._fail_stop, unless_out_of_descriptors():
+            try:
+                journal.check_files()
+                self._snapshots.check_files()
+            except FileNotFoundError:
+                # If the path leads to a copy now, this tells the next start whether that is complete.
+                with suppress(OSError):
+                    self._note_end(journal, is_durable=True)
+                raise
+            self._note_end(journal, is_durable=False)
 
     def note_commit(self, entry_id: EntryId) -> None:
-        """Record that this entry of the log is committed; `recover` returns it. The record may be lost in a crash."""
+        """Record that this entry of the log is committed; `recover` returns it. The record may be lost in a crash.
+
+        The files are checked first, as by `check_files`.
+        """
+        self.check_files()
         with self._fail_stop:
             write_commit_note(self._file_system, self._log_path, entry_id)
 
@@ -160,22 +201,46 @@ class Storage:
             return self._snapshots.receive(snapshot)
 
     def close(self) -> None:
-        if self._journal is not None:
-            self._journal.close(trim=not self._fail_stop.failed)
-            self._journal = None
+        journal, self._journal = self._journal, None
+        if journal is None:
+            return
+        try:
+            if not self._fail_stop.failed:
+                with self._fail_stop, suppress(FileNotFoundError):
+                    self._note_end(journal, is_durable=True)
+        finally:
+            journal.close(trim=not self._fail_stop.failed)
+
+    # --- the end of the log ----------------------------------------------------------------------
+
+    def _note_new_segment(self, journal: Journal) -> None:
+        """Note a new segment durably before anything in it is acknowledged. Other batches are noted later, without a sync."""
+        if journal.last_segment != self._noted_segment:
+            self._note_end(journal, is_durable=True)
+
+    def _note_end(self, journal: Journal, is_durable: bool) -> None:
+        newest = self._snapshots.newest
+        snapshot = snapshot_name(newest.id) if newest else ""
+        end = LogEnd(self._cluster_id, journal.last_batch, journal.last_segment, journal.first_segment, snapshot, self._start)
+        try:
+            write_log_end(self._file_system, self._path, end, is_durable)
+        except OSError as error:
+            # A log is valid without the note, so a node can start and delete keys on a full disk. But without both, a snapshot
+            # would look as if its log was deleted.
+            if not is_full(error) or (is_durable and not end.batch):
+                raise
+        else:
+            if is_durable:
+                self._noted_segment = end.segment
 
     # --- recovery --------------------------------------------------------------------------------
 
-    def _check_no_gap(self, log: FoundLog, snapshots: FoundSnapshots) -> None:
-        """Raise LogCorrupted if entries are missing between the newest valid snapshot and the start of the log."""
-        covered_index = snapshots.newest.index if snapshots.newest else 0
-        if log.reaches_index > covered_index + 1:
-            damaged = "".join(f" {problem}." for _, problem in snapshots.damaged)
-            raise LogCorrupted(
-                f"{self._log_path} begins with entry {log.reaches_index}, but no valid snapshot in {self._path}/snapshots "
-                f"covers the entries from {covered_index + 1} to {log.reaches_index - 1}.{damaged} Run `hraft members replace` "
-                f"for this node, and start it with an empty data directory."
-            )
+    def _check_complete(self, log: FoundLog, snapshots: FoundSnapshots, end: LogEnd | None, committed: EntryId) -> None:
+        """Raise LogCorrupted if entries are missing at the beginning or at the end of the log."""
+        path, covered_index = self._path, snapshots.newest.index if snapshots.newest else 0
+        problem = missing_beginning(path, log, covered_index, end) or missing_end(path, log, covered_index, end, committed)
+        if problem:
+            raise LogCorrupted(". ".join((problem, *(damage for _, damage in snapshots.damaged), after_a_loss(path))))
 
     def _match_log_to_snapshot(self, journal: Journal, log: FoundLog, newest: Snapshot, notes: tuple[str, ...]) -> Recovered:
         """Return the entries that follow the snapshot. If the log conflicts with the snapshot, remove the whole log durably."""
@@ -198,12 +263,14 @@ class Storage:
             notes = (*notes, note)
         return Recovered(hard_state, newest, newest.id, (), notes)
 
-    def _torn_notes(self, log: FoundLog) -> Iterator[str]:
-        if log.torn is not None:
-            yield (
-                f"{self._log_path}/{log.torn.name}: removed the incomplete last batch {log.torn.batch}, because the node or its "
-                f"machine stopped before it was acknowledged (byte {log.torn.end} to {log.torn.size})"
-            )
+    def _torn_notes(self, log: FoundLog, end: LogEnd | None) -> Iterator[str]:
+        torn = log.torn
+        if torn is not None:
+            reason = "because the node or its machine stopped before it was acknowledged"
+            if end is not None and end.batch >= torn.batch:
+                reason = "which had been complete, so this node has lost what it acknowledged last. Check this disk"
+            removed = f"{self._log_path}/{torn.name}: removed the incomplete last batch {torn.batch}"
+            yield f"{removed}, {reason} (byte {torn.end} to {torn.size})"
 
     def _covered_notes(self, log: FoundLog, covered_index: int) -> Iterator[str]:
         for problem in log.covered:

@@ -26,8 +26,9 @@ from hraft.cli.doctor import (
 from hraft.client.messages import Response
 from hraft.client.results import ClusterView
 from hraft.client.twisted_client import TwistedClient
-from hraft.storage.directory import DataDirectory, Identity
+from hraft.storage.directory import DataDirectory
 from tests.cli.cli_doubles import DoubleCaller, run
+from tests.cli.offline_samples import Made
 from tests.support.doctor_doubles import METRICS, NAMES, Nodes, member, status, view
 
 NOW = 1_800_000_000.0
@@ -245,12 +246,7 @@ class MachineTests(TestCase):
 
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
-    """Of a node that has never written anything."""
-    made = DataDirectory(str(tmp_path / "node"))
-    made.open()
-    made.remember(Identity("c1", "n1"))
-    made.close()
-    return tmp_path / "node"
+    return Path(Made(tmp_path / "node", last=1).path)
 
 
 def found_in(directory: Path, mounts: str = "") -> list[tuple[Level, str, str]]:
@@ -323,7 +319,6 @@ def test_a_directory_in_use(directory: Path) -> None:
     """That a node runs is no trouble, but then its files are not judged: they change meanwhile."""
     held = DataDirectory(str(directory))
     held.open()
-    (directory / "log").mkdir()
     (directory / "log" / "00000000000000000001.log").write_bytes(b"nonsense\n")
     try:
         assert [] == found_in(directory)

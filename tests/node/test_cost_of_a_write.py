@@ -6,7 +6,9 @@ A bound is about a tenth above the count when it was set. A commit that raises o
 from __future__ import annotations
 
 from unittest import TestCase
+from unittest.mock import patch
 
+from hraft.storage.storage import Storage
 from tests.support.counted_calls import calls_in
 from tests.support.node_clusters import Cluster, Outcome, set_command
 
@@ -15,7 +17,9 @@ WRITES_COUNT = 256
 
 class WriteTests(TestCase):
     def setUp(self) -> None:
-        self.cluster = Cluster(seed=5).bootstrap(3)
+        # Segments of the real size: the nodes of this cluster would otherwise begin a new one with each save.
+        with patch("tests.support.node_clusters.Storage", lambda *arguments, **_: Storage(*arguments)):
+            self.cluster = Cluster(seed=5).bootstrap(3)
         self.leader = self.cluster.the_leader()
         self.cluster.settle()
 

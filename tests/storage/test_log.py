@@ -54,6 +54,8 @@ def built(padding_bytes: int = 0, count: int = len(SAVES), given: tuple[Save, ..
     storage.recover()
     for item in given[:count]:
         storage.save(item)
+    # These tests show what the segments alone reveal.
+    disk.remove("node/log-end.json")
     return disk
 
 
@@ -280,7 +282,7 @@ class OrderTests(TestCase):
         first, second = f"node/log/{segment_name(1, 1)}", f"node/log/{segment_name(2, 3)}"
         for padding in (b"", b"\n" * 40):
             disk = disk_with({first: one, second: padding})
-            self.assertEqual((2, 1), (essence(recovered(disk))[3], len(disk.contents())))
+            self.assertEqual((2, [first]), (essence(recovered(disk))[3], segments(disk)))
             third = encode_batch(3, HardState(1, None), None, ())
             self.refused("no batch, and later segments", one, **{segment_name(2, 3): padding, segment_name(3, 3): third})
 

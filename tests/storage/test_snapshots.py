@@ -115,10 +115,11 @@ class ChoiceTests(TestCase):
     @pytest.mark.scenario("S1")
     def test_temporary_files_are_removed_at_the_start(self) -> None:
         """What an interrupted writer left is removed at start; other files are let be."""
-        files = built(4)
+        files = {path: data for path, data in built(4).items() if path != "node/log-end.json"}
         left = {f"{OLDER}.writing": b"{", f"{NEWER}.receiving-3": files[OLDER], "node/snapshots/README": b"hello"}
         disk = disk_with({**files, **left})
         self.assertEqual(snapshot(4, 1), recovered(disk).snapshot)
+        disk.remove("node/log-end.json")
         self.assertEqual({**files, "node/snapshots/README": b"hello"}, disk.contents())
 
     def test_a_snapshot_of_another_cluster_or_name_is_not_used(self) -> None:
@@ -201,6 +202,7 @@ class SizeTests(TestCase):
         disk = SimulatedDisk(fault=lambda operation, path: syncs.append(operation) if operation == "fdatasync" else None)
         storage = Storage(disk, "node", CLUSTER)
         storage.recover()
+        syncs.clear()
         given = [b'"%b"' % (b"x" * size) for size in (700_000, 1, 3_000_000, 0, 2_000_000, 4_000_000)]
         storage.write_snapshot(snapshot(5, 1), given)
         self.assertEqual(2, len(syncs))

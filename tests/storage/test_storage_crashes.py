@@ -6,6 +6,7 @@ from unittest import TestCase
 
 import pytest
 
+from hraft.errors import LogCorrupted
 from hraft.raft.types import HardState
 from hraft.simulation.disk import PowerCut, SimulatedDisk
 from hraft.storage.log import read_log
@@ -37,6 +38,7 @@ def run_until_power_cut(number: int) -> tuple[SimulatedDisk, int] | None:
         for step in STORY:
             step(storage)
             count += 1
+            storage.check_files()
         storage.close()
     except PowerCut:
         return disk, count
@@ -86,7 +88,7 @@ class CrashTests(TestCase):
             for luck, choose in enumerate(lucks(seeds=1)):
                 crashed = disk.after_crash(choose)
                 wanted = essence(recovered(crashed.after_crash(best_luck)))
-                for again in range(1, 20):
+                for again in range(1, 40):
                     second = crashed.after_crash(best_luck)
                     second.fault = FaultAt(again)
                     try:
@@ -119,6 +121,30 @@ class CrashTests(TestCase):
                 kept = [item for item in found.entries if item.index > again.base.index]
                 new = [entry(last_index + ahead, term) for ahead in (1, 2, 3)]
                 self.assertEqual([*kept, *new], list(again.entries), where)
+
+    @pytest.mark.scenario("D24")
+    def test_a_power_cut_after_a_kill_and_a_start_loses_nothing_that_was_found(self) -> None:
+        """A start sees what the killed process has not synced. It notes that and may acknowledge it, so it must be durable."""
+        for number, disk, _ in cuts():
+            disk.fault = None
+            storage = durable(disk)
+            wanted = essence(storage.recover())
+            storage.check_files()
+            for luck, choose in enumerate(lucks(seeds=2)):
+                self.assertEqual(wanted, essence(recovered(disk.after_crash(choose))), f"operation {number}, luck {luck}")
+
+    @pytest.mark.scenario("D24")
+    def test_a_segment_that_is_deleted_after_a_power_cut_is_missed(self) -> None:
+        for count in range(1, len(STORY) + 1):
+            disk = SimulatedDisk()
+            storage = durable(disk)
+            storage.recover()
+            for step in STORY[:count]:
+                step(storage)
+            crashed = disk.after_crash(worst_luck)
+            newest = max(path for path in crashed.contents() if "/log/0" in path)
+            crashed.remove(newest)
+            self.assertRaisesRegex(LogCorrupted, newest, recovered, crashed)
 
     def test_the_steps_cover_all_kinds_of_saves(self) -> None:
         """The story goes through rotation, truncation into an earlier segment, compaction and both kinds of install."""

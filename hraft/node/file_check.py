@@ -1,0 +1,47 @@
+"""Stops a node whose files were deleted, moved or replaced while it runs (D24).
+
+Writes and syncs of an open file still succeed after that, but the next start would not find what they have stored.
+"""
+
+from __future__ import annotations
+
+from twisted.python.failure import Failure
+
+from hraft.errors import in_words
+from hraft.node.environment import Environment
+
+FILE_CHECK_SECONDS = 1.0
+
+
+class FileCheck:
+    """Checks the files periodically, in the writer thread."""
+
+    def __init__(self, environment: Environment) -> None:
+        self._environment = environment
+        self._clock = environment.clock
+        self._due_seconds = self._clock.seconds() + FILE_CHECK_SECONDS
+        self._is_checking = False
+        self._is_stopped = False
+
+    def tick(self) -> None:
+        """Begin a check if one is due."""
+        if self._clock.seconds() >= self._due_seconds and not self._is_checking and not self._is_stopped:
+            self._is_checking = True
+            self._due_seconds = self._clock.seconds() + FILE_CHECK_SECONDS
+            self._environment.run_in_writer(self._check).addCallbacks(self._passed, self._failed)
+
+    def stop(self) -> None:
+        """Check no more, and ignore the result of a check that is in progress."""
+        self._is_stopped = True
+
+    def _check(self) -> None:
+        self._environment.storage.check_files()
+        if (check_directory := self._environment.precautions.check_directory) is not None:
+            check_directory()
+
+    def _passed(self, _: object) -> None:
+        self._is_checking = False
+
+    def _failed(self, failure: Failure) -> None:
+        if not self._is_stopped:
+            self._environment.halt(in_words(failure.value))

@@ -1,0 +1,42 @@
+"""Finds out whether a stopped node has lost files that it needs. Its start and `hraft log verify` both ask here."""
+
+from __future__ import annotations
+
+from hraft.raft.types import EntryId
+from hraft.storage.log import FoundLog
+from hraft.storage.log_end import LogEnd
+
+
+def missing_beginning(path: str, log: FoundLog, covered_index: int, end: LogEnd | None) -> str:
+    """Describe a gap between the newest valid snapshot, at `covered_index`, and the log. Empty if there is none."""
+    if log.reaches_index <= covered_index + 1:
+        return ""
+    gap = (
+        f"{path}/log begins with entry {log.reaches_index}, but no valid snapshot in {path}/snapshots covers the entries from "
+        f"{covered_index + 1} to {log.reaches_index - 1}"
+    )
+    first = log.segments[0].name
+    if end is not None and int(end.newest_snapshot[:20] or 0) > covered_index:
+        return f"{gap}: {path}/snapshots/{end.newest_snapshot} is missing or damaged"
+    if end is not None and "" < end.oldest_segment < first:
+        return f"{gap}: {path}/log/{end.oldest_segment} is missing, like all segments before {first}"
+    return f"{gap}: a snapshot is missing, or the segment before {first}"
+
+
+def missing_end(path: str, log: FoundLog, covered_index: int, end: LogEnd | None, committed: EntryId) -> str:
+    """Describe how the log is shorter than it once was. Empty if nothing shows that.
+
+    `end` and `committed` are the notes of `log_end` and `commit_note`. A directory of an earlier release has only the second one.
+    """
+    # The remains of a last batch count as a torn tail, even if a note names that batch.
+    is_torn = log.torn is not None and log.torn.end > 0
+    if end is not None and end.batch > log.last_batch + is_torn:
+        found = f"ends with batch {log.last_batch}" if log.last_batch else "has no batch"
+        file = f"{path}/log/{end.segment} is missing, empty or an earlier copy"
+        return f"{file}: the log {found}, but had reached batch {end.batch}"
+    if committed.index > max(covered_index, log.next_index - 1) and not is_torn:
+        found = f"the log ends with entry {log.next_index - 1}, but had reached entry {committed.index}"
+        return f"the newest segment in {path}/log is missing, empty or an earlier copy: {found}"
+    if end is None and covered_index and not log.segments:
+        return f"the segments in {path}/log are missing or empty: there is only the snapshot of entry {covered_index}"
+    return ""
