@@ -165,6 +165,8 @@ class CorruptionCheck:
     def tick(self) -> None:
         """(leader) Begin, continue or end a round. (any member) Clear an alarm that no leader reports now."""
         node, now = self._node, self._clock.seconds()
+        if node.contradicted_index:  # That alarm has the same kind, and never ends.
+            return
         if now - self._reported_seconds >= CHECK_FORGET_SECONDS:
             # The current leader does not compare states: it runs an earlier release.
             self._alarms.clear(STATE_DIFFERS)

@@ -14,7 +14,7 @@ import msgspec
 
 from hraft.member_names import name_of
 from hraft.node.environment import Environment
-from hraft.node.health import ADVICE, DATA_LOST, DISK_FULL, FOREIGN_MEMBER, STATE_DIFFERS, USERS_MISSING, Alarm, Alarms
+from hraft.node.health import ADVICE, DATA_LOST, DISK_FULL, FOREIGN_MEMBER, USERS_MISSING, Alarm, Alarms
 from hraft.peers.interface import ClusterView, ShareView
 from hraft.raft.node import RaftNode
 from hraft.raft.types import Configuration, NodeStatus, Role
@@ -29,8 +29,8 @@ REPORT_SECONDS = 30.0
 DATA_LOST_SECONDS = 5.0
 #: Length of the reason that is part of this report.
 VIEW_REASON_CHARACTERS = 300
-#: The other kinds concern the whole cluster, and each member raises them itself.
-_REPORTED_KINDS: Final = tuple(kind for kind in ADVICE if kind not in (STATE_DIFFERS, USERS_MISSING, FOREIGN_MEMBER))
+#: The other kinds concern the whole cluster, and each member raises them itself. So do alarms about differing hashes.
+_REPORTED_KINDS: Final = tuple(kind for kind in ADVICE if kind not in (USERS_MISSING, FOREIGN_MEMBER))
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
@@ -65,7 +65,7 @@ _report_decoder = msgspec.json.Decoder(dict[str, _Report])
 
 def _reports(alarms: Iterable[Alarm]) -> dict[str, _Report]:
     """Return the alarms that other members receive, by kind."""
-    reported = (alarm for alarm in alarms if alarm.kind in _REPORTED_KINDS)
+    reported = (alarm for alarm in alarms if alarm.kind in _REPORTED_KINDS and not alarm.hashes)
     return {alarm.kind: _Report(alarm.members, alarm.detail[:VIEW_REASON_CHARACTERS]) for alarm in reported}
 
 

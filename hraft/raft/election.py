@@ -49,7 +49,9 @@ def leader_disconnected(state: RaftState) -> None:
 
 
 def may_campaign(state: RaftState) -> bool:
-    """Return whether this node may lead: it is a voter, its disk works, and its log is complete (D15)."""
+    """Return whether this node may lead: it is a voter, its disk works, and its log is complete and undisputed (D15, D25)."""
+    if state.contradicted_index:
+        return False
     return state.may_be_voter and not state.is_disk_stalled and not state.persistence.is_installing
 
 

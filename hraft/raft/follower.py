@@ -32,6 +32,9 @@ def on_append_entries(state: RaftState, leader: str, request: AppendEntries) -> 
     _check(state, request)
     _follow(state, leader)
     prev = EntryId(request.prev_log_term, request.prev_log_index)
+    # Logs that agree on an entry agree on all earlier ones, so it is enough to compare the last one that both have committed.
+    committed = request.entries[: max(0, min(state.commit_index, request.leader_commit) - prev.index)]
+    _check_not_contradicted(state, committed[-1].id if committed else prev, request.leader_commit)
     base = state.log.base
     if prev.index >= base.index and not state.log.holds(prev):
         _refuse(state, leader, request)
@@ -79,6 +82,25 @@ def _check_configuration(state: RaftState, configuration: Configuration) -> None
         configuration.check()
     except ValueError as reason:
         raise BadMessage(str(reason)) from None
+
+
+def _check_not_contradicted(state: RaftState, theirs: EntryId, leader_commit: int) -> None:
+    """Raise BadMessage, now and for ever, if an entry of the leader shows that it has committed other entries than this node.
+
+    That is impossible unless other members have lost data, so this log may be the only good one (D25). A conflict with entries
+    that the leader has not committed proves nothing: it may have been deposed by a term that this node has lost in a crash.
+    """
+    index = min(theirs.index, state.commit_index)
+    if 0 < index <= leader_commit and not state.contradicted_index:
+        known_index = max(index, state.log.base.index)
+        known_term = state.log.term_at(known_index)
+        # Terms never decrease within a log.
+        if (theirs.index <= known_index and theirs.term > known_term) or (
+            theirs.index >= known_index and theirs.term < known_term
+        ):
+            state.contradicted_index = index
+    if state.contradicted_index:
+        raise BadMessage(f"the leader has committed another entry {state.contradicted_index} than this node")
 
 
 def _append(state: RaftState, entries: tuple[Entry, ...]) -> None:
@@ -160,6 +182,7 @@ def on_install_snapshot(state: RaftState, leader: str, request: InstallSnapshot)
         raise BadMessage(f"no entry can be {snapshot.id}")
     _check_configuration(state, snapshot.configuration)
     _follow(state, leader)
+    _check_not_contradicted(state, snapshot.id, snapshot.index)
     if state.persistence.is_installing:
         return  # One at a time; the leader will repeat the request (S13).
     if snapshot.index <= state.commit_index:

@@ -120,6 +120,8 @@ class RaftNode:
         # A single message must not use up the terms: no leader could ever be elected again.
         if not 0 < message.term <= term + TERMS_AHEAD_COUNT:
             raise BadMessage(f"term {message.term} is implausible after term {term}")
+        if state.contradicted_index and not isinstance(message, AppendEntries):
+            raise BadMessage("this node takes no part in elections, because a leader has contradicted its log")
         if isinstance(message, PreVote):
             election.on_pre_vote(state, sender, message)
             return
@@ -299,6 +301,11 @@ class RaftNode:
     @property
     def commit_index(self) -> int:
         return self.state.commit_index
+
+    @property
+    def contradicted_index(self) -> int:
+        """An index at which a leader has committed another entry than this node, or 0. Other members have lost data (D25)."""
+        return self.state.contradicted_index
 
     @property
     def last_index(self) -> int:

@@ -126,6 +126,8 @@ class RaftState:
         self.applied_index = self.snapshot_index
         #: Whether this node could not serve clients as a leader: see `RaftNode.set_behind`.
         self.is_behind = False
+        #: An index at which a leader has committed another entry than this node; 0 if none has. The log then stays as it is.
+        self.contradicted_index = 0
         self.role = Role.FOLLOWER
         self.leader_id: str | None = None
         # Before a restart this node may have answered a leader, whose lease relies on that (Section 6.4.1). So a node with a

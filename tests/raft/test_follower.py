@@ -13,6 +13,7 @@ from hraft.raft.types import (
     Install,
     InstallSnapshot,
     InstallSnapshotResponse,
+    RequestVote,
     Role,
     Snapshot,
     TimeoutNow,
@@ -68,6 +69,45 @@ class AppendEntriesTests(TestCase):
         self.assertEqual([1, 1, 1], solo.terms)
         solo.hear("n3", append(2, EntryId(1, 2), command(3, 2)))
         self.assertEqual([1, 1, 2], solo.terms)
+
+    @pytest.mark.scenario("D25")
+    def test_a_log_that_the_leader_contradicts_stays_as_it_is(self) -> None:
+        """Entries 1 to 4 are in the snapshot, 5 and 6 are committed, and 7 is not."""
+        members = voters("n1", "n2", "n3")
+        snapshot = Snapshot(4, 2, members)
+        for message, index in (
+            (append(5, EntryId(2, 4), command(5, 5), command(6, 5), command(7, 5), commit=5), 5),
+            (heartbeat(5, EntryId(2, 6), commit=9), 6),
+            (heartbeat(5, EntryId(5, 3), commit=3), 3),
+            (append(5, EntryId(1, 1), command(2, 5), commit=2), 2),
+            (InstallSnapshot(5, Snapshot(5, 5, members)), 5),
+            (InstallSnapshot(5, Snapshot(20, 2, members)), 6),
+            # The leader has not committed these, so it may only be deposed.
+            (append(5, EntryId(2, 4), command(5, 5), commit=4), 0),
+            (heartbeat(5, EntryId(5, 6), commit=5), 0),
+            # These fit the committed entries.
+            (append(5, EntryId(1, 1), command(2, 1), command(3, 2), commit=9), 0),
+            (append(5, EntryId(3, 5), command(6, 3), command(7, 5), commit=7), 0),
+            (InstallSnapshot(5, Snapshot(20, 5, members)), 0),
+        ):
+            with self.subTest(message=message):
+                solo = Solo((command(5, 3), command(6, 3), command(7, 3)), HardState(3), snapshot, snapshot.id)
+                solo.hear("n2", heartbeat(3, EntryId(3, 7), commit=6))
+                solo.refuses("n3", message)
+                self.assertEqual(index, solo.node.contradicted_index)
+                if index:
+                    self.assert_takes_no_part(solo)
+
+    def assert_takes_no_part(self, solo: Solo) -> None:
+        for message in (
+            append(6, EntryId(3, 7), command(8, 6), commit=8),
+            InstallSnapshot(6, Snapshot(20, 6, voters("n1", "n2", "n3"))),
+            TimeoutNow(6),
+            RequestVote(7, 20, 6, True),
+        ):
+            self.assertIsNotNone(solo.refuses("n3", message))
+        self.assertEqual([], solo.tick(100))
+        self.assertEqual(([3, 3, 3], 6, None), (solo.terms, solo.node.commit_index, solo.state.hard_state.voted_for))
 
     @pytest.mark.scenario("L7")
     def test_l7_commit_index_is_capped(self) -> None:

@@ -105,6 +105,7 @@ class FakeNode:
     #: Answer who changes members at once.
     changes_members: bool = False
     removal: NodeRemoved | None = None
+    contradiction = ""
     feature_level: int = FEATURE_LEVEL
     #: How often it was to ask its leader, and what that has said.
     looks_count: int = 0
