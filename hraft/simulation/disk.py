@@ -1,4 +1,4 @@
-"""A simulated disk: after a crash, writes without fsync may be lost, torn or reordered. It can also be full, or fail.
+"""A simulated disk: after a crash, writes without fsync may be lost, torn or reordered. It can be full, fail, or lack files.
 
 For every file and directory it keeps the current content, the content as of the last fsync, and the changes in between.
 """
@@ -179,6 +179,10 @@ class SimulatedDisk:
         directory = self._directories.setdefault(dirname(path), _Directory(is_durable=True))
         directory.change({path.rpartition("/")[2]: _Inode(bytearray(data), bytearray(data))})
         directory.sync()
+
+    def move_away(self, path: str) -> None:
+        """Take a file out of its directory until the next crash, as if an operator moved it away and back. It can stay open."""
+        del self._directory(dirname(path)).current[path.rpartition("/")[2]]
 
     def _begin(self, operation: str, path: str) -> None:
         if self.fault is not None:

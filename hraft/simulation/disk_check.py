@@ -6,7 +6,7 @@ Simulated disks lose writes without fsync, so a save that returns before its dat
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from random import Random
 from typing import NamedTuple
@@ -189,14 +189,14 @@ def _last_index(log: Recovered) -> int:
 
 
 def check_damaged_copies(disk: SimulatedDisk, cluster_id: str, random: Random) -> None:
-    """Flip bits and remove log files in copies of a disk. A start must refuse each copy, or find what it finds without damage.
+    """Flip bits and remove or empty files in copies of a disk. A start must refuse each copy, or find what it finds otherwise.
 
     The last batch of the log is not damaged, because that looks like a save that a crash interrupted. Raises Violation.
     """
     intact = _start(disk.after_crash(_lose_nothing), cluster_id)
     for _ in range(_DAMAGES_COUNT):
         damaged = disk.after_crash(_lose_nothing)
-        damage = random.choice((_flip_bit, _flip_bit, _remove_log_file))(damaged, random)
+        damage = random.choice((_flip_bit, _remove_file))(damaged, random)
         try:
             found = damage and _start(damaged, cluster_id)
         except Violation:
@@ -235,14 +235,29 @@ def _flip_bit(disk: SimulatedDisk, random: Random) -> str:
     return f"a bit of byte {offset} of {path} was flipped"
 
 
-def _remove_log_file(disk: SimulatedDisk, random: Random) -> str:
-    """Remove a file in the middle of the log. Return a description, or "" if there is none."""
-    log = [path for path in disk.contents() if "/log/" in path and path.endswith(".jsonl")][1:-1]
-    if not log:
+def _remove_file(disk: SimulatedDisk, random: Random) -> str:
+    """Remove or empty a file. Return a description, or "" if there is none."""
+    paths = list(disk.contents())
+    if not paths:
         return ""
-    path = random.choice(log)
+    path = random.choice(paths)
+    if random.random() < 0.5:
+        disk.put(path, b"")
+        return f"{path} was emptied"
     disk.remove(path)
     return f"{path} was removed"
+
+
+def without_files(disk: SimulatedDisk, paths: Iterable[str], cluster_id: str) -> SimulatedDisk | None:
+    """Return a copy of a disk without these files, or None if a start would refuse it."""
+    copy = disk.after_crash(_lose_nothing)
+    for path in paths:
+        copy.remove(path)
+    try:
+        _start(copy.after_crash(_lose_nothing), cluster_id)
+    except Violation:
+        return None
+    return copy.after_crash(_lose_nothing)
 
 
 def _lose_nothing(low: int, high: int) -> int:

@@ -20,6 +20,7 @@ from hraft.raft.node import RaftNode
 from hraft.raft.quorum import majority_count
 from hraft.raft.types import Role, Save
 from hraft.simulation.checked_world import CheckedWorld
+from hraft.simulation.disk_check import without_files
 from hraft.simulation.network import Faults, Link, links_between
 from hraft.simulation.node import SimulatedNode, power_cut_after
 from hraft.simulation.shape import FAULT_KINDS, NODES_COUNT_LIMIT
@@ -357,6 +358,32 @@ def _end_full_disk(world: CheckedWorld, node: SimulatedNode) -> None:
         world.marks.hit("a full disk had free space again")
     world.trace.record("the disk of %s has free space again", node.node_id)
     node.disk.capacity_bytes = None
+
+
+def missing_files(world: CheckedWorld, random: Random) -> None:
+    """Take away one segment of a log, or all of them (D24).
+
+    A running node must stop. A stopped one must refuse to start, unless it still has everything. Then the files are put back.
+    """
+    up = [node for node in world.up() if not node.disk.has_failed]
+    if not up:
+        return
+    node, is_running = random.choice(up), random.random() < 0.5
+    if not is_running:
+        _crash(world, random, node)
+    segments = [path for path in node.disk.contents() if "/log/" in path and path.endswith(".jsonl")]
+    if not segments:
+        return
+    missing = random.choice((segments[:1], segments[-1:], [random.choice(segments)], segments))
+    world.trace.record("the disk of %s lacks %s", node.node_id, ", ".join(missing))
+    if is_running:
+        node.disk.has_failed = True
+        for path in missing:
+            node.disk.move_away(path)
+    elif (accepted := without_files(node.disk, missing, world.cluster_id)) is not None:
+        node.disk = accepted
+    else:
+        world.marks.hit("a start refused a disk with missing files")
 
 
 def wipe(world: CheckedWorld, random: Random) -> None:

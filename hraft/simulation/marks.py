@@ -74,6 +74,8 @@ NAMES = (
     "a full disk had free space again",
     "a leader with a stalled disk stepped down",
     "a failed fsync stopped a node",
+    "a missing file stopped a node",
+    "a start refused a disk with missing files",
     "a node with a wiped disk restarted with its old id",
     # Processes.
     "a paused leader was replaced",
@@ -231,7 +233,7 @@ class Marks(Observer):
             self.hit("a segment was removed")
 
     def halted(self, node: SimulatedNode, reason: str) -> None:
-        self.hit("a failed fsync stopped a node")
+        self.hit("a missing file stopped a node" if "was deleted" in reason else "a failed fsync stopped a node")
 
     def crashed(self, node: SimulatedNode, instance: Instance, disk: SimulatedDisk) -> None:
         if node.disk.contents() != disk.contents():

@@ -38,6 +38,7 @@ FAULT_KINDS = (
     "pause",
     "pause_quorum",
     "pause_all",
+    "missing_files",
     "wipe",
     "join",
     "remove",
