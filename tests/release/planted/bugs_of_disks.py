@@ -3,6 +3,12 @@
 from tests.release.planted.planted_bug import both, bug
 
 _ONE_CLUSTER = "there is one cluster, and each node has its own disk"
+_OLD = "simulated disks always have log-end.json"
+_KILL = "a simulated kill makes all writes durable"
+_REPLACED = "the simulator only takes whole segments away"
+_IDLE = "simulated clients keep writing"
+_LOST = "a simulated majority never loses data"
+_RARE = "it takes a crash between two writes of the follower, and a deposed leader"
 _IDENTITY = "simulated nodes have no node.json"
 _SECOND = "a second protection: "
 _UP_TO_SNAPSHOT = (
@@ -308,4 +314,124 @@ DIRECTORY = (
         "        if False:\n",
         unseen=_ONE_CLUSTER,
     ),
+    bug(
+        "D24a",
+        "a start does not compare the log with log-end.json",
+        "storage/missing_files",
+        "if end is not None and end.batch > log.last_batch + is_torn:",
+        "if False:",
+    ),
+    bug(
+        "D24b",
+        "a start does not compare the log with commit.json",
+        "storage/missing_files",
+        "if committed.index > max(covered_index, log.next_index - 1) and not is_torn:",
+        "if False:",
+        unseen=_OLD,
+    ),
+    bug(
+        "D24c",
+        "a snapshot without a log is taken for an interrupted installation",
+        "storage/missing_files",
+        "if end is None and covered_index and not log.segments:",
+        "if False:",
+        unseen=_OLD,
+    ),
+    bug(
+        "D24d",
+        "a new segment is not noted durably",
+        "storage/storage",
+        "if journal.last_segment != self._noted_segment:",
+        "if False:",
+    ),
+    bug(
+        "D24e",
+        "a start notes batches that a killed process has not synced",
+        "storage/storage",
+        "            journal.sync()\n",
+        "",
+        unseen=_KILL,
+    ),
+    bug(
+        "D24f",
+        "a start relies on a snapshot whose name a killed process has not synced",
+        "storage/storage",
+        '            sync_directory(self._file_system, f"{self._path}/snapshots")\n',
+        "",
+        unseen=_KILL,
+    ),
+    bug(
+        "D24g",
+        "a running node writes into a file that was replaced",
+        "storage/log",
+        "if not self._file.is_at_path():",
+        "if False:",
+        unseen=_REPLACED,
+    ),
+    bug(
+        "D24h",
+        "a running node does not notice a copy that was written over its segment",
+        "storage/log",
+        "        _check_batch_end(self._file, self._checked_end)\n",
+        "",
+        unseen=_REPLACED,
+    ),
+    bug(
+        "D24i",
+        "a running node does not notice that its snapshot is gone",
+        "storage/storage",
+        "                self._snapshots.check_files()\n",
+        "",
+        unseen=_REPLACED,
+    ),
+    bug(
+        "D24j",
+        "a copy of the directory is not told that it is incomplete",
+        "storage/storage",
+        "                with suppress(OSError):\n",
+        "                if False:\n",
+        unseen=_REPLACED,
+    ),
+    bug("D24k", "an idle node does not check its files", "node/runtime", "            self.file_check,\n", "", unseen=_IDLE),
+    bug(
+        "D24l",
+        "a running node does not notice that its lock is gone",
+        "storage/directory",
+        'if not os.path.samestat(os.fstat(lock), os.stat(f"{self.path}/lock")):',
+        "if False:",
+        unseen=_IDENTITY,
+    ),
+    bug(
+        "D24m",
+        "commit.json names a torn tail after its removal",
+        "storage/storage",
+        "                remove_commit_note(self._file_system, self._log_path)\n",
+        "                pass\n",
+        unseen=_REPLACED,
+    ),
+    bug(
+        "D25a",
+        "a follower does not notice that the leader contradicts it",
+        "raft/follower",
+        "state.contradicted_index = index",
+        "pass",
+        unseen=_LOST,
+    ),
+    bug(
+        "D25b",
+        "a deposed leader can contradict a follower",
+        "raft/follower",
+        "if 0 < index <= leader_commit and",
+        "if 0 < index and",
+        unseen=_RARE,
+    ),
+    bug(
+        "D25c",
+        "a contradicted node votes",
+        "raft/node",
+        "if state.contradicted_index and not isinstance(message, AppendEntries):",
+        "if False:",
+        unseen=_LOST,
+    ),
+    bug("D25d", "a contradicted node campaigns", "raft/election", "if state.contradicted_index:", "if False:", unseen=_LOST),
 )

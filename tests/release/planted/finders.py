@@ -23,13 +23,14 @@ _MEMORY_BYTES = 4 << 30
 #: Test directories by package. Errors in storage may also be found by the node tests with real storage.
 TESTS = {
     "raft": ("raft", "slow/simulation/test_scenarios_reads.py"),
-    "storage": ("storage", "node", "slow/simulation/test_snapshot_transfer.py"),
+    "storage": ("storage", "node", "slow/simulation/test_snapshot_transfer.py", "slow/faults/test_missing_files.py"),
     "node": (
         "node",
         "slow/simulation/test_corruption_check.py",
         "slow/simulation/test_membership_removal.py",
         "slow/simulation/test_snapshot_transfer.py",
         "slow/simulation/test_scenarios_reads.py",
+        "slow/faults/test_missing_files.py",
     ),
     "peers": ("peers",),
     "kv": ("kv", "slow/test_snapshot_replicas.py", "slow/upgrades/test_store_releases.py"),
