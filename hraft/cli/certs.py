@@ -12,22 +12,35 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import NameOID
+from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, padding
+from cryptography.x509.oid import NameOID, PublicKeyAlgorithmOID
+from OpenSSL import crypto
 
 from hraft.cli.log import offline
 from hraft.cli.printing import complain
 from hraft.cli.session import Session, pass_session
 from hraft.errors import CertificateUnusable
-from hraft.net.certificates import CLIENT, SERVER, CertificateFiles, is_authority, issuers_in, load, read_certificates
+from hraft.net.certificates import (
+    CLIENT,
+    EXTENSION_ERRORS,
+    SERVER,
+    CertificateAndKey,
+    CertificateFiles,
+    extension_of,
+    is_authority,
+    is_for,
+    issuers_in,
+    load,
+    read_certificates,
+)
+from hraft.net.tls import objection_in_handshake
 from hraft.operating_system import IS_POSIX, fsync
-
-_Extension = TypeVar("_Extension", bound=x509.ExtensionType)
 
 # --- authority --------------------------------------------------------------------------------------
 #
@@ -35,6 +48,7 @@ _Extension = TypeVar("_Extension", bound=x509.ExtensionType)
 #     DIRECTORY/NAME.pem  NAME-key.pem  a certificate that it has signed
 #
 # Keys use the curve P-256, and only their owner can read them. Only a renewal replaces existing files.
+# The authority may come from another program, so each certificate is verified before it is written.
 
 
 AUTHORITY: Final = "ca"
@@ -42,6 +56,11 @@ AUTHORITY_DAYS: Final = 3650
 DAYS: Final = 365
 #: Certificates are valid from this time before their creation, because the clocks of other machines may be slow.
 _CLOCK_SLACK = timedelta(minutes=5)
+#: What the certificate of an RSA-PSS key may prescribe for signatures, as OpenSSL prints it.
+_PSS_RESTRICTIONS = re.compile(
+    r"PSS parameter restrictions:\s+Hash Algorithm: (\S+).*\s+Mask Algorithm: MGF1 with (\S+).*\s+Minimum Salt Length: (\d+)"
+)
+_DIGESTS: Final[dict[str, Any]] = {"SHA1": hashes.SHA1(), "SHA2-384": hashes.SHA384(), "SHA2-512": hashes.SHA512()}
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 _HOST = re.compile(r"(\*\.)?[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?)*")
 
@@ -98,14 +117,24 @@ def renew(directory: str, name: str, days: int = DAYS) -> Made:
     old = next((each for each in found if not is_authority(each)), None)
     if old is None or name == AUTHORITY:
         raise CertificateUnusable(f"{where} is an authority, which cannot be renewed; replace it: docs/security.md#the-ca")
-    extensions = [*_extensions(old, x509.ExtendedKeyUsage), *_extensions(old, x509.SubjectAlternativeName)]
-    chain, key = _issue(folder, old.subject, extensions, days)
+    try:
+        kept = [
+            each.value for each in old.extensions if isinstance(each.value, x509.ExtendedKeyUsage | x509.SubjectAlternativeName)
+        ]
+    except EXTENSION_ERRORS as error:
+        raise CertificateUnusable(f"{where}: its extensions cannot be read; create a new certificate instead") from error
+    _check_own_file(folder, name)
+    chain, key = _issue(folder, old.subject, kept, days, old.issuer)
     _replace({key_where: _key_pem(key), where: _chain_pem(chain)})
     return Made(str(where), str(key_where), chain[0].not_valid_after_utc)
 
 
-def _extensions(certificate: x509.Certificate, kind: type[_Extension]) -> list[_Extension]:
-    return [each.value for each in certificate.extensions if isinstance(each.value, kind)]
+def _check_own_file(folder: Path, name: str) -> None:
+    """Refuse a renewal that would remove the key from the file that a node reads, or write it over another file."""
+    where, key_where = _paths(folder, name)
+    is_linked = os.path.realpath(key_where) in map(os.path.realpath, (where, *_paths(folder, AUTHORITY)))
+    if is_linked or (not key_where.exists() and b"PRIVATE KEY" in where.read_bytes()):
+        raise CertificateUnusable(f"the key of {where} needs a file of its own; save it as {key_where}, and pass that with --key")
 
 
 def _check_name(name: str) -> None:
@@ -125,9 +154,12 @@ def _sign(
 
 
 def _issue(
-    folder: Path, subject: x509.Name, extensions: Sequence[x509.ExtensionType], days: int
+    folder: Path, subject: x509.Name, extensions: Sequence[x509.ExtensionType], days: int, old_issuer: x509.Name | None = None
 ) -> tuple[list[x509.Certificate], ec.EllipticCurvePrivateKey]:
-    """Return a new certificate, followed by its intermediate authorities, and its key."""
+    """Return a new, verified certificate, followed by its intermediate authorities, and its key. Raises CertificateUnusable.
+
+    `old_issuer` has signed the certificate that the new one replaces.
+    """
     where, key_where = _paths(folder, AUTHORITY)
     begins_at = _now()
     files = CertificateFiles(str(where), str(key_where), None, ("authority", "authority's key", ""))
@@ -140,12 +172,44 @@ def _issue(
     builder = builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
     builder = builder.add_extension(_key_usage(signs=False), critical=True)
     builder = builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
-    identifier = x509.AuthorityKeyIdentifier.from_issuer_public_key(authority.key.public_key())
-    builder = builder.add_extension(identifier, critical=False)
+    # An authority chooses its identifier freely, and verifiers look for it by that.
+    own = extension_of(signer, x509.SubjectKeyIdentifier) or x509.SubjectKeyIdentifier.from_public_key(authority.key.public_key())
+    builder = builder.add_extension(x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own), critical=False)
     for extension in extensions:
-        builder = builder.add_extension(extension, critical=False)
-    intermediates = [each for each in issuers_in(authority.chain) if each.subject != each.issuer]
-    return [builder.sign(authority.key, hashes.SHA256()), *intermediates], key
+        # RFC 5280, Section 4.2.1.6.
+        builder = builder.add_extension(extension, critical=not subject and isinstance(extension, x509.SubjectAlternativeName))
+    try:
+        certificate = _signed(builder, signer, authority.key)
+    except (TypeError, ValueError, UnsupportedAlgorithm) as error:
+        raise CertificateUnusable(f"cannot sign with {key_where}: {error}; use another authority") from error
+    issuers = issuers_in(authority.chain)
+    chain = [certificate, *(each for each in issuers if each.subject != each.issuer)]
+    # Only the highest authority is trusted, because OpenSSL ignores the constraints of those above a trusted one.
+    roots = tuple(crypto.X509.from_cryptography(each) for each in authority.chain if each.subject == issuers[-1].subject)
+    usages = [usage for usage in (SERVER, CLIENT) if is_for(certificate, usage)]
+    if old_issuer == signer.subject:  # The old certificate was not valid for other uses either.
+        usages = [usage for usage in usages if is_for(signer, usage)] or usages
+    for usage in usages or (SERVER, CLIENT):
+        if objection := objection_in_handshake(CertificateAndKey(tuple(chain), key, roots), usage, begins_at):
+            end = "server" if usage == SERVER else "client"
+            raise CertificateUnusable(
+                f"no file was changed, because {where} would sign a certificate that is invalid for a {end}: {objection}; "
+                "use other names or another authority (docs/security.md#your-own-ca)"
+            )
+    return chain, key
+
+
+def _signed(builder: x509.CertificateBuilder, signer: x509.Certificate, key: Any) -> x509.Certificate:
+    """Sign with the algorithm that the key of an authority requires."""
+    if signer.public_key_algorithm_oid != PublicKeyAlgorithmOID.RSASSA_PSS:
+        has_own_digest = isinstance(key, ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey)
+        return builder.sign(key, None if has_own_digest else hashes.SHA256())
+    # cryptography does not return the restrictions of a key.
+    text = crypto.dump_certificate(crypto.FILETYPE_TEXT, crypto.X509.from_cryptography(signer)).decode("utf-8", "replace")
+    found = _PSS_RESTRICTIONS.search(text)
+    *names, salt_bytes = found.groups() if found else ("SHA2-256", "SHA2-256", "32")
+    digest, mask = (_DIGESTS.get(name, hashes.SHA256()) for name in names)
+    return builder.sign(key, digest, rsa_padding=padding.PSS(padding.MGF1(mask), int(salt_bytes)))
 
 
 def _builder(
@@ -200,11 +264,15 @@ def _written(folder: Path, name: str, chain: Sequence[x509.Certificate], key: ec
         if path.exists():
             renewal = "" if name == AUTHORITY else ", or run `hraft certs renew`"
             raise CertificateUnusable(f"{path} already exists and is not overwritten; remove it if it is not needed{renewal}")
+    created = []
     for path, data, mode in ((key_where, _key_pem(key), 0o600), (where, _chain_pem(chain), 0o644)):
         try:
             with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
+                created.append(path)
                 file.write(data)
         except OSError as error:
+            for each in created:
+                each.unlink()
             raise CertificateUnusable(f"{path}: {os.strerror(error.errno or 0)}") from error
     return Made(str(where), str(key_where), chain[0].not_valid_after_utc)
 

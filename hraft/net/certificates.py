@@ -21,6 +21,7 @@ from ipaddress import ip_address
 from typing import Any, Final, NamedTuple, TypeVar
 
 from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
@@ -36,6 +37,9 @@ from hraft.net.tls_errors import EXPIRED
 from hraft.operating_system import IS_POSIX, permissions_of
 
 _T = TypeVar("_T")
+_Extension = TypeVar("_Extension", bound=x509.ExtensionType)
+#: What cryptography raises if it cannot read one of the extensions of a certificate, which OpenSSL may still accept.
+EXTENSION_ERRORS: Final = (ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType)
 
 
 def read_ordinary(path: str, most_bytes: int) -> tuple[bytes, os.stat_result]:
@@ -208,7 +212,7 @@ def load(
         _check_time(where, chain[0], now)
         warnings += [f"{where} {objection}" for objection in _objections_to_others(chain[1:], now)]
         for usage in usages:
-            if not _is_for(chain[0], usage):
+            if not is_for(chain[0], usage):
                 raise CertificateUnusable(f"{where}: its extended key usage does not allow {_USAGES[usage]}")
         warnings += [f"{key_label} {files.key} {objection}" for objection in _objections_to_owner(files.key)]
     if one_authority and chain and (objection := objection_to_node(chain[0])):
@@ -251,7 +255,7 @@ def objection_to_node(certificate: x509.Certificate) -> str:
 
     The same authority may also sign certificates of clients. Those are for clients only, or contain no host name.
     """
-    if not _is_for(certificate, SERVER):
+    if not is_for(certificate, SERVER):
         return "the certificate is for clients, not for nodes: its extended key usage lacks serverAuth"
     if not _names(certificate):
         return "the certificate does not name a host (subject alternative name), which a node needs"
@@ -277,12 +281,17 @@ def is_ip(host: str) -> bool:
     return True
 
 
-def _is_for(certificate: x509.Certificate, usage: x509.ObjectIdentifier) -> bool:
+def is_for(certificate: x509.Certificate, usage: x509.ObjectIdentifier) -> bool:
     """Whether a certificate allows this use. Without an extended key usage, it allows every use."""
-    try:
-        return usage in certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
-    except (x509.ExtensionNotFound, ValueError):
-        return True
+    usages = extension_of(certificate, x509.ExtendedKeyUsage)
+    return usages is None or usage in usages
+
+
+def extension_of(certificate: x509.Certificate, kind: type[_Extension]) -> _Extension | None:
+    """Return an extension of a certificate; None if it is missing, or if the extensions cannot be read."""
+    with suppress(x509.ExtensionNotFound, *EXTENSION_ERRORS):
+        return certificate.extensions.get_extension_for_class(kind).value
+    return None
 
 
 def read_certificates(where: str, path: str) -> list[x509.Certificate]:
@@ -340,15 +349,17 @@ def _found(where: str, path: str, search: Callable[[bytes], _T]) -> _T:
 def _chain(found: Sequence[x509.Certificate], key: Any) -> tuple[x509.Certificate, ...]:
     """Return the certificates with that of the key first, as TLS requires it. Empty if the key belongs to none of them."""
     for position, certificate in enumerate(found):
-        if _public(certificate.public_key()) == _public(key.public_key()):
-            # Files that begin with the authorities usually have the opposite order.
-            return (certificate, *reversed(found[:position]), *found[position + 1 :])
+        with suppress(UnsupportedAlgorithm, ValueError):  # A key that cannot be read is not the one that was read.
+            if _public(certificate.public_key()) == _public(key.public_key()):
+                # Files that begin with the authorities usually have the opposite order.
+                return (certificate, *reversed(found[:position]), *found[position + 1 :])
     return ()
 
 
 def is_authority(certificate: x509.Certificate) -> bool:
     """Return whether a certificate may sign others."""
-    return any(isinstance(each.value, x509.BasicConstraints) and each.value.ca for each in certificate.extensions)
+    constraints = extension_of(certificate, x509.BasicConstraints)
+    return constraints is not None and constraints.ca
 
 
 def issuers_in(chain: Sequence[x509.Certificate]) -> list[x509.Certificate]:

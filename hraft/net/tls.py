@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from datetime import datetime
 from typing import Any, Protocol
 
@@ -20,6 +21,7 @@ from twisted.logger import Logger
 from hraft.errors import CertificateUnusable
 from hraft.net.certificates import (
     AUTHORITY_WORDS,
+    SERVER,
     CertificateAndKey,
     CertificateFiles,
     Expiry,
@@ -30,6 +32,7 @@ from hraft.net.certificates import (
     subject_of,
     trust,
 )
+from hraft.net.pem import PEM_FILE_BYTES
 from hraft.net.secrets import stamp_of_file
 from hraft.net.tls_errors import CERTIFICATE_ERRORS, EXPIRED, explain, is_rejected_handshake
 
@@ -58,6 +61,8 @@ class Handshake(Protocol):
         """Record that the handshake is complete."""
 
 
+#: X509_V_ERR_INVALID_PURPOSE.
+_WRONG_PURPOSE = 26
 #: Ephemeral keys and authenticated encryption only. TLS 1.3 has no others.
 _CIPHERS = b"ECDHE+AESGCM:ECDHE+CHACHA20"
 _OPTIONS = SSL.OP_NO_COMPRESSION | SSL.OP_CIPHER_SERVER_PREFERENCE | SSL.OP_NO_TICKET | SSL.OP_NO_RENEGOTIATION
@@ -130,6 +135,8 @@ def _is_acceptable(connection: SSL.Connection, certificate: crypto.X509, error: 
         handshake.objection = CERTIFICATE_ERRORS.get(error, f"the certificate was rejected (X509_V_ERR {error})")
         if error == EXPIRED and depth > 0:
             handshake.objection = f"an authority's certificate has expired: {subject_of(certificate)}"
+        elif error == _WRONG_PURPOSE and depth > 0:
+            handshake.objection = f"the extended key usage of an authority does not allow this purpose: {subject_of(certificate)}"
         return False
     if depth == 0 and handshake.host is not None:
         try:
@@ -161,6 +168,51 @@ def _progress(connection: SSL.Connection, where: int, _: int) -> None:
     if where & SSL.SSL_CB_HANDSHAKE_DONE:
         handshake: Handshake = connection.get_app_data()
         handshake.hands_shaken()
+
+
+# --- trial ------------------------------------------------------------------------------------------
+
+
+class _Trial:
+    """The `Handshake` of one end of a connection in memory."""
+
+    host: str | None = None
+    objection = ""
+    is_host_verified = False
+    is_complete = False
+
+    def hands_shaken(self) -> None:
+        self.is_complete = True
+
+
+def objection_in_handshake(credentials: CertificateAndKey, usage: x509.ObjectIdentifier, at: datetime) -> str:
+    """Return why the authorities in the credentials reject their certificate as a SERVER or a CLIENT; empty if they accept it.
+
+    This is a handshake in memory, because OpenSSL checks the purpose and the strength of a chain only in a connection.
+    """
+    trial = _Trial()
+    try:
+        presenting, verifying = _context(credentials), _context(credentials)
+        _verify(verifying, credentials.authorities, _is_acceptable)
+        store = verifying.get_cert_store()
+        assert store is not None
+        store.set_time(at)
+        presenter, verifier = SSL.Connection(presenting), SSL.Connection(verifying)
+        presenter.set_app_data(_Trial())
+        verifier.set_app_data(trial)
+        server, client = (presenter, verifier) if usage == SERVER else (verifier, presenter)
+        server.set_accept_state()
+        client.set_connect_state()
+        sender, receiver = client, server
+        while not trial.is_complete:
+            with suppress(SSL.WantReadError):
+                sender.do_handshake()
+            if not trial.is_complete:
+                receiver.bio_write(sender.bio_read(PEM_FILE_BYTES))
+            sender, receiver = receiver, sender
+    except SSL.Error as error:
+        return trial.objection or explain_error(error)
+    return ""
 
 
 # --- error messages ---------------------------------------------------------------------------------

@@ -15,10 +15,15 @@ CERTIFICATE_ERRORS = {
     20: "the certificate was issued by an unknown authority",
     21: "the certificate was issued by an unknown authority",
     24: "the certificate was issued by a certificate that is not an authority",
+    25: "the chain has more intermediate authorities than the path length of an authority allows",
     26: "the certificate is not valid for this purpose; check its extended key usage",
+    34: "the certificate or an authority has a critical extension that is not supported",
+    47: "a name in the certificate is not permitted by the name constraints of an authority",
+    48: "a name in the certificate is excluded by the name constraints of an authority",
     66: "the key of the certificate is too short to be secure",
     67: "the key of the authority that issued the certificate is too short to be secure",
     68: "the certificate is signed with a digest that is not secure, such as SHA-1",
+    79: "the certificate was issued by a certificate that is not an authority, which needs CA:TRUE and the key usage keyCertSign",
 }
 #: Part of OpenSSL's message -> explanation. An alert is an error that the other end reported.
 _MEANINGS = (
@@ -30,6 +35,7 @@ _MEANINGS = (
     ("alert protocol version", "the two sides have no TLS version in common"),
     ("no shared cipher", "the two sides have no cipher in common"),
     ("key too small", "the key is too short to be secure"),
+    ("ca md too weak", "a certificate is signed with a digest that is not secure, such as SHA-1"),
     ("peer did not return a certificate", "the other side did not send a certificate, which is required"),
     ("certificate verify failed", "the certificate of the other side was rejected"),
     ("alert certificate required", "the other side requires a certificate, but none is configured"),

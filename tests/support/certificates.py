@@ -102,7 +102,10 @@ def expired(*hosts: str) -> Made:
 @cache
 def weak(*hosts: str) -> Made:
     """Create a certificate of a node with a key that OpenSSL rejects as too short."""
-    with mock.patch.object(certs.ec, "SECP256R1", ec.SECP192R1):
+    with (
+        mock.patch.object(certs.ec, "SECP256R1", ec.SECP192R1),
+        mock.patch.object(certs, "objection_in_handshake", return_value=""),
+    ):
         return node(*hosts, name="weak")
 
 
