@@ -7,9 +7,9 @@ to repeat: what is done already succeeds at once (M20).
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any, NoReturn, TypeVar
 
-from twisted.internet.defer import Deferred, fail, maybeDeferred, succeed
+from twisted.internet.defer import CancelledError, Deferred, fail, maybeDeferred, succeed
 from twisted.python.failure import Failure
 
 from hraft import limits
@@ -99,10 +99,10 @@ class JoinRequests:
             return self._move_leader(joiner)
         namesake = self._namesake(node_id)
         if namesake is not None:
-            return self._refuse(namesake)
+            return self._refuse(namesake).addErrback(_interrupted)
         self._dialling_count += 1
         dialling = self._dial_back(node_id, address, request.empty_log)
-        dialling.addBoth(self._dialled)
+        dialling.addBoth(self._dialled).addErrback(_interrupted)
         dialling.addCallback(lambda _: self._admit(joiner))
         return dialling
 
@@ -281,6 +281,12 @@ def _replacement(node_id: str) -> str:
 
 def _not_now(reason: str) -> ChangeRefused:
     return ChangeRefused(reason, temporary=True)
+
+
+def _interrupted(failure: Failure) -> NoReturn:
+    """Refuse a join whose check was cancelled, as a transport does when it stops. It is unknown which node has the address."""
+    failure.trap(CancelledError)
+    raise _not_now("the leader stopped before it had checked the address; it is safe to repeat the join")
 
 
 def _check(node_id: str, address: str) -> None:

@@ -5,11 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from twisted.internet.defer import succeed
+from twisted.internet.defer import Deferred, succeed
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraft import limits
 from hraft.errors import ChangeRefused, NotLeader, PeerUnreachable, WrongPeer
+from hraft.member_names import later_id
 from hraft.peers.interface import ForwardJoin, JoinOutcome, MemberChange, PeerIdentity, Receivers
 from hraft.raft.types import AppendEntries, AppendEntriesResponse, Envelope
 from hraft.storage.files import MemoryFileSystem
@@ -35,6 +36,22 @@ class JoiningTests(SynchronousTestCase):
 
     def voters(self) -> list[str]:
         return list(self.cluster.the_leader().service.status().configuration.voters)
+
+    def test_a_leader_that_stops_while_it_dials_back_refuses_for_now(self) -> None:
+        """The transport cancels its attempts when it stops. That does not show that a member has left its old address."""
+        before = self.node0.service.status().configuration
+        for request in (
+            ForwardJoin("node2", "new:1"),
+            ForwardJoin("node1", "moved:1"),
+            ForwardJoin(later_id("node1", 7), "new:1"),
+        ):
+            dialling: Deferred[PeerIdentity] = Deferred()
+            answers = {"moved:1": succeed(self.node1.transport.identity)}
+            self.patch(self.node0.transport, "dial_back", lambda address, at=answers, other=dialling: at.get(address, other))
+            joining = self.node0.transport.receive_request("node1", request)
+            dialling.cancel()
+            self.assertTrue(self.failureResultOf(joining, ChangeRefused).value.temporary)
+        self.assertEqual(before, self.node0.service.status().configuration)
 
     @pytest.mark.scenario("M7")
     def test_learner_first_then_voter(self) -> None:
