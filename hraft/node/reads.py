@@ -71,7 +71,7 @@ class PendingReads:
         return waiting
 
     def at(self, index: int, now: float) -> Deferred[int]:
-        """(leader) Wait only until `index` is applied, for a read that needs no confirmation. Raises ReadFailed."""
+        """Wait only until `index` is applied, for a read that needs no confirmation. Raises ReadFailed."""
         if index <= self._applied_index:
             return succeed(index)
         read_id = self.next_id()

@@ -203,11 +203,9 @@ def check_caught_up(node: NodeService) -> None:
 async def until_applied(node: NodeService, index: int) -> None:
     """Wait until this node has applied a committed entry. Raise OutcomeUnknown if it cannot, in at most the time of a read."""
     try:
-        # A read makes the leader send its commit index at once. Otherwise, that can take until its next tick.
-        await node.confirm_read()
+        await node._when_applied(index)
     except HraftError as error:
-        if node.status().applied_index < index:
-            raise OutcomeUnknown(f"committed as entry {index}, but not applied on this node yet: {error}") from None
+        raise OutcomeUnknown(f"committed as entry {index}, but not applied on this node yet: {error}") from None
 
 
 def submit_and_apply(node: NodeService, line: bytes) -> Deferred[Applied]:

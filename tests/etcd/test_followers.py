@@ -5,7 +5,7 @@ from __future__ import annotations
 from unittest.mock import patch
 
 from twisted.internet.defer import fail, maybeDeferred
-from twisted.internet.task import Clock, deferLater
+from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraft import limits
@@ -21,8 +21,9 @@ from hraft.kv.commands import RevokeLease, Set, SetUser
 from hraft.kv.store import KeyValueStore
 from hraft.limits import StoreLimits
 from hraft.raft.types import AppendEntries
+from hraft.simulation.network import Faults
 from hraft.web.plans import Executor, Write
-from tests.support.node_clusters import Cluster, Outcome
+from tests.support.node_clusters import TIMING, Cluster, Outcome
 from tests.support.users_doubles import USERS, at_once
 from tests.support.web_doubles import FakeLeaseClock
 
@@ -134,11 +135,22 @@ class FollowerTests(SynchronousTestCase):
         self.assertEqual(b"new", self.call("KV/Range", READ).value.kvs[0].value)
 
     def test_a_write_that_is_applied_here_succeeds_without_a_confirmation(self):
-        def fails_later():
-            return deferLater(self.cluster.clock, 1, fail, ReadFailed("no quorum"))
-
-        with patch.object(self.node, "confirm_read", fails_later):
+        with patch.object(self.node._runtime.forwarder, "read_index", lambda: fail(ReadFailed("no quorum"))):
             self.assertIsNone(self.call("KV/Put", m.PutRequest(b"k")).error)
+
+    def seconds_of(self, plan):
+        began = self.cluster.clock.seconds()
+        self.assertIsNone(self.carry_out(plan).error)
+        return self.cluster.clock.seconds() - began
+
+    def test_a_put_takes_at_most_one_round_trip_or_one_tick_more_than_in_other_apis(self):
+        for round_trip in (0.002, 0.07):
+            self.cluster.network.faults = Faults(delay_seconds=(round_trip / 2, round_trip / 2))
+            for _ in range(10):
+                self.cluster.run(0.033)  # Each put begins at another moment between two ticks.
+                plain = self.seconds_of(Write(Set(b"k", b""), lambda _: None))
+                put = self.seconds_of(self.service.put(m.PutRequest(b"k"), None))
+                self.assertLessEqual(put - plain, min(round_trip, TIMING.tick_seconds) + 1e-6)
 
     def test_writes_of_other_apis_do_not_wait(self):
         self.lag()

@@ -157,6 +157,9 @@ class FakeNode:
     def confirm_read(self, level: ReadLevel = ReadLevel.LINEARIZABLE) -> Deferred[Any]:
         return self.ask("confirm_read", level)
 
+    def _when_applied(self, index: int) -> Deferred[int]:
+        return self.confirm_read()
+
     def backup(self) -> Backup:
         def counted(function: Callable[..., Any], *arguments: Any) -> Deferred[Any]:
             self.parts_count += 1
