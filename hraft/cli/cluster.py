@@ -183,7 +183,9 @@ async def _ask(client: Client, name: str, url: str, cluster_id: str | None) -> d
         if cluster_id is not None and told["me"]["id"] != name:
             return {"id": name, "error": f"{told['me']['id']} responds at {url}"}
         return _node(told)
-    except (ClientError, KeyError, TypeError) as error:
+    except (KeyError, TypeError) as error:
+        return {"id": name, "error": f"its response is not the status of a node ({type(error).__name__}: {error})"}
+    except ClientError as error:
         return {"id": name, "error": " ".join(str(error).removeprefix(f"{name}: ").split()) or repr(error)}
 
 
@@ -196,8 +198,9 @@ def _node(told: dict[str, Any]) -> dict[str, Any]:
         "commit_index": told["commit_index"],
         "applied_index": told["applied_index"],
         "snapshot_index": told["snapshot_index"],
-        "revision": told["revision"],
-        "keys_count": told["keys_count"],
+        # An application with its own state machine has neither.
+        "revision": told.get("revision"),
+        "keys_count": told.get("keys_count"),
         "age_ms": told["age_ms"],
         "version": told["version"],
         "feature_level": told.get("feature_level", 0),
@@ -292,7 +295,7 @@ def _status_row(node: dict[str, Any]) -> tuple[str, ...]:
     age = "-" if node["age_ms"] is None else f"{node['age_ms']} ms"
     room = "-" if node["disk"] is None else mebibytes(node["disk"]["free_bytes"])
     names = ("commit_index", "applied_index", "lag", "revision", "keys_count")
-    numbers = (str(node[name]) for name in names)
+    numbers = ("-" if node[name] is None else str(node[name]) for name in names)
     return (node["id"], node["role"], str(node["term"]), node["leader"] or "none", *numbers, age, room, node["version"])
 
 

@@ -77,7 +77,9 @@ def _find(session: Session, name: str | None) -> list[dict[str, Any]]:
             answer = await client.ask("GET", "/v1/locks", [("prefix", wanted or b"")])
         except Refused as error:
             if error.code == "not_found":
-                raise HraftError("this node cannot list locks; upgrade it to hraft 0.2") from error
+                raise HraftError(
+                    "this node cannot list locks; upgrade it to hraft 0.2, or use one with the key-value store"
+                ) from error
             raise
         locks: list[dict[str, Any]] = json.loads(answer.body)["locks"]
         return locks

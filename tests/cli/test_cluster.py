@@ -142,6 +142,10 @@ class ClusterTests(TestCase):
                 lines = run(client, "status", is_terminal=True)[1].splitlines()
             self.assertEqual([heading, summary], [click.unstyle(lines[0]), lines[2]])
 
+    def test_a_status_without_a_field_is_not_taken_for_a_failed_connection(self) -> None:
+        result, _ = run(DoubleClient(cluster=OWN, status={"me": {"id": "n0"}}), "status")
+        self.assertIn("its response is not the status of a node (KeyError: 'role')", result.stderr)
+
     def test_status_without_a_login(self) -> None:
         """The node answers: it is not down, and exit code 7 says what to mend."""
         client = DoubleClient(cluster=LoginNeeded("authentication required", "unauthorized", 401))

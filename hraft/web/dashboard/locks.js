@@ -38,7 +38,12 @@ export class Locks {
   }
 
   async load() {
-    if (!this.isOpen || this.isLoading || this.figures.node.revision === undefined) return;
+    if (!this.isOpen || this.isLoading) return;
+    if (this.figures.node.revision === undefined) {
+      say(byId('locks-note'), 'This cluster has no locks or leases, because its state belongs to an application.');
+      byId('leases').hidden = true;
+      return;
+    }
     this.isLoading = true;
     const level = hasLeader(this.figures) ? '' : '&level=stale';
     await Promise.all([this.loadLocks(level), this.loadLeases(level)]);

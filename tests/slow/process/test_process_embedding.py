@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import http.client
+import json
 import re
+import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from tests.support.browser import DashboardTab, chromium
 from tests.support.paths import ROOT
 from tests.support.ports import free_ports
 from tests.support.processes import PATIENT, Node, ProcessCluster, wait_until
@@ -64,3 +67,43 @@ def test_the_application_of_the_page(cluster: ProcessCluster) -> None:
     others = [node for node in nodes if node is not leader]
     wait_until(lambda: others[0].call("POST", "/votes/bob")[0] == 200, "a vote is counted without the old leader")
     wait_until(lambda: others[1].call("GET", "/votes") == (200, '{"ada": 3, "bob": 1}'), "it is counted at the other node")
+
+
+@pytest.fixture
+def tally(cluster: ProcessCluster) -> TallyNode:
+    """A single node of the application."""
+    program = cluster.folder / "tally.py"
+    program.write_text(APPLICATION, "utf-8")
+    node = TallyNode(cluster, "node0", program, [])
+    node.start()
+    wait_until(lambda: node.call("POST", "/votes/ada")[0] == 200, "a vote is counted")
+    return node
+
+
+def test_the_command_works_without_the_store(cluster: ProcessCluster, tally: TallyNode) -> None:
+    def hraft(*words: str) -> subprocess.CompletedProcess[str]:
+        command = [sys.executable, "-m", "hraft", "--endpoints", tally.http_address, *words]
+        return subprocess.run(command, env=cluster.environment, capture_output=True, text=True, timeout=150)
+
+    wait_until(lambda: json.loads(hraft("status", "--json").stdout).get("disk"), "the disk is measured")
+    status = hraft("status")
+    assert (0, "") == (status.returncode, status.stderr)
+    assert [7, 8] == [column for column, cell in enumerate(status.stdout.split("\t")) if cell == "-"]
+    document = json.loads(hraft("status", "--json").stdout)
+    assert (None, None) == (document["revision"], document["keys_count"])
+    assert "up to date" in hraft("doctor").stdout
+    for words in (["members"], ["top", "--count", "1", "--seconds", "1"]):
+        done = hraft(*words)
+        assert (0, "") == (done.returncode, done.stderr)
+    for words in (["get", "a"], ["du"], ["lock", "--show"]):
+        assert "key-value store" in hraft(*words).stderr
+
+
+def test_the_dashboard_works_without_the_store(tally: TallyNode) -> None:
+    with chromium() as browser:
+        tab = DashboardTab(browser, tally.http_address)
+        tab.wait_for("#state", "Healthy")
+        tab.wait_for("#revision", "belongs to an application")
+        tab.page.click("#to-locks")
+        tab.wait_for("#locks-note", "belongs to an application")
+        assert [] == tab.complaints
