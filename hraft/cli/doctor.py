@@ -15,7 +15,7 @@ from dataclasses import KW_ONLY, dataclass, field, replace
 from datetime import datetime, timezone
 from email.utils import parsedate_to_datetime
 from enum import IntEnum
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from urllib.parse import urlsplit
 
 import click
@@ -80,14 +80,22 @@ _SENDER = re.compile(r'^hraft_build_info\{.*\bnode="([^"\\]*)"', re.MULTILINE)
 _CERTIFICATE_USES: Final = {"HTTPS": "HTTPS", "peers": "connections between nodes"}
 
 
+class Login(NamedTuple):
+    """A user who can log in at a node, as /v1/users lists it."""
+
+    hash: str
+    is_in_file: bool
+    tokens_count: int
+
+
 @dataclass(frozen=True, slots=True)
 class Look:
     """The state of one node. `status` is the response of /v1/status; if there is none, it is empty and `error` has the reason.
 
     `clock_ahead_seconds` is the difference between its wall clock and the local one, or None if unknown. `view` is the cluster as
-    this node reports it. `logins` has the users who can log in there, with their hash and whether they are in the node's file. It
-    is None if authentication is off, or if only an admin may see them. `is_online`: the leader has contact with a member that
-    this command cannot reach. `is_shared`: several nodes respond at `url`.
+    this node reports it. `logins` has the users who can log in there. It is None if authentication is off, or if only an
+    admin may see them. `is_online`: the leader has contact with a member that this command cannot reach. `is_shared`: several
+    nodes respond at `url`.
     """
 
     name: str
@@ -98,7 +106,7 @@ class Look:
     view: ClusterView | None = None
     metrics: dict[str, float] = field(default_factory=dict)
     clock_ahead_seconds: float | None = None
-    logins: dict[str, tuple[str, bool]] | None = None
+    logins: dict[str, Login] | None = None
     is_online: bool = False
     is_shared: bool = False
 
@@ -201,13 +209,14 @@ async def _look(client: Client, name: str, url: str, wall: Callable[[], float]) 
     return Look(name, url, status=status, view=view, metrics=metrics, clock_ahead_seconds=ahead_seconds, logins=logins)
 
 
-async def _logins(client: Client, url: str) -> dict[str, tuple[str, bool]] | None:
+async def _logins(client: Client, url: str) -> dict[str, Login] | None:
     try:
         answer = await client.ask("GET", "/v1/users", endpoint=url)
     except ClientError:
         return None
     # Those in the file come last, and replace others of the same name.
-    return {user["user"]: (user["hash"], user["is_in_file"]) for user in read_object(answer.body)["users"]}
+    users = read_object(answer.body)["users"]
+    return {user["user"]: Login(user["hash"], user["is_in_file"], user["tokens_count"]) for user in users}
 
 
 async def _metrics(client: Client, url: str, wall: Callable[[], float]) -> tuple[dict[str, float], float | None]:
@@ -419,10 +428,8 @@ def _users(there: Sequence[Look]) -> Iterator[Finding]:
     if len(logins) == sum(bool(look.status.get("users_hash")) for look in there):
         different = []
         for name in sorted({name for users in logins.values() for name in users}):
-            found = {node: users.get(name, ("", False)) for node, users in logins.items()}
-            if len({user_hash for user_hash, _ in found.values()}) > 1:
-                files = " and ".join(node for node, (_, is_in_file) in found.items() if is_in_file)
-                different.append(f"{name} (in the file of {files})" if files else name)
+            if difference := _difference({node: users.get(name, _NO_LOGIN) for node, users in logins.items()}):
+                different.append(f"{name} ({difference})")
         if different:
             seen = f"users that are not the same on all nodes: {', '.join(different)}"
             advice = (
@@ -438,6 +445,35 @@ def _users(there: Sequence[Look]) -> Iterator[Finding]:
         yield Finding(
             Level.WARNING, "users", "all", seen=f"the users of the nodes differ, by their hashes: {told}", advice=advice
         )
+
+
+_NO_LOGIN: Final = Login("", False, 0)
+
+
+def _difference(by_node: dict[str, Login]) -> str:
+    """Return where a user differs from most nodes; empty if it is the same on all."""
+    groups: dict[str, list[str]] = {}
+    for node, login in sorted(by_node.items()):
+        groups.setdefault(login.hash, []).append(node)
+    if len(groups) == 1:
+        return ""
+    most, *others = sorted(groups.values(), key=len, reverse=True)
+    files = sorted(node for node, login in by_node.items() if login.is_in_file)
+    if others == [files]:
+        return f"in the file of {' and '.join(files)}"
+
+    def tokens(nodes: list[str]) -> str:
+        login = by_node[nodes[0]]
+        return "missing" if login == _NO_LOGIN else f"{login.tokens_count} token{'' if login.tokens_count == 1 else 's'}"
+
+    usual, other, names = by_node[most[0]], by_node[others[0][0]], " and ".join(others[0])
+    if len(others) > 1 or len(others[0]) == len(most) or usual == _NO_LOGIN:
+        return "; ".join(f"{tokens(nodes)} on {' and '.join(nodes)}" for nodes in groups.values())
+    if other == _NO_LOGIN:
+        return f"missing on {names}"
+    if other.tokens_count == usual.tokens_count:
+        return f"differs on {names}"
+    return f"differs on {names}, where it has {tokens(others[0])} instead of {usual.tokens_count}"
 
 
 def _versions(there: Sequence[Look]) -> Iterator[Finding]:

@@ -16,6 +16,7 @@ from twisted.internet.defer import Deferred
 from hraft.cli.doctor import (
     Finding,
     Level,
+    Login,
     Look,
     _numbers,
     findings_of_cluster,
@@ -129,16 +130,33 @@ class ClusterTests(TestCase):
     def test_users_that_differ_are_named_for_an_admin(self) -> None:
         """Those in the file of a node, and not of the cluster, cannot log in elsewhere, or have another password there."""
         looks = [look(name, users_hash=name, auth=True) for name in NAMES]
-        users = {"ada": ("1", True), "bob": ("2", False)}
+        users = {"ada": Login("1", True, 1), "bob": Login("2", False, 1)}
         for changes, expected in (
             ({}, None),
-            ({"bob": ("3", True)}, "bob (in the file of n1)"),
-            ({"eve": ("4", True), "bob": ("3", True)}, "bob (in the file of n1), eve (in the file of n1)"),
+            ({"bob": Login("3", True, 1)}, "bob (in the file of n1)"),
+            ({"eve": Login("4", True, 1), "bob": Login("3", True, 1)}, "bob (in the file of n1), eve (in the file of n1)"),
         ):
             first, *others = (dataclasses.replace(each, logins=users) for each in looks)
             findings = findings_of_cluster([dataclasses.replace(first, logins={**users, **changes}), *others])
             told = [each.seen.partition(": ")[2] for each in findings if each.check == "users"]
             self.assertEqual([expected] if expected else [], told)
+
+    def test_the_node_whose_user_differs_is_named(self) -> None:
+        """For example, its file still has a revoked token."""
+        usual, revoked, other = Login("1", True, 1), Login("2", True, 2), Login("3", True, 1)
+        for logins, expected in (
+            ((usual, usual, revoked), "differs on n3, where it has 2 tokens instead of 1"),
+            ((revoked, usual, revoked), "differs on n2, where it has 1 token instead of 2"),
+            ((other, usual, usual), "differs on n1"),
+            ((usual, None, usual), "missing on n2"),
+            ((usual, revoked, None), "1 token on n1; 2 tokens on n2; missing on n3"),
+        ):
+            looks = [
+                dataclasses.replace(look(name, users_hash=name, auth=True), logins={"admin": login} if login else {})
+                for name, login in zip(NAMES, logins, strict=True)
+            ]
+            told = [each.seen.partition(": ")[2] for each in findings_of_cluster(looks) if each.check == "users"]
+            self.assertEqual([f"admin ({expected})"], told)
 
     def test_how_many_voters_there_are(self) -> None:
         """One and two survive nothing; four no more than three; a learner does not count."""
