@@ -15,6 +15,7 @@ from hraft.client.blocking_driver import BlockingDriver
 from hraft.client.driver import NoResponse
 from hraft.client.tls import TlsFiles
 from hraft.errors import BadAddress, HraftError
+from hraft.net.addresses import check_not_only_port
 
 #: Keys in one response of etcd. Each can have 1.5 MiB.
 _PAGE_KEYS_COUNT: Final = 100
@@ -104,6 +105,7 @@ def url_of(address: str, has_certificates: bool, has_password: bool) -> str:
         is_valid = False
     if not is_valid or not parts.hostname or "," in url:
         raise BadAddress(f"{address!r} is not the address of one etcd, such as https://localhost:2379")
+    check_not_only_port(parts.netloc)
     if has_password and parts.scheme == "http":
         if has_certificates:
             raise BadAddress(f"{url} would get the password in plain text; use https://, or pass no certificates for etcd")

@@ -6,7 +6,7 @@ import os
 from urllib.parse import urlsplit
 
 from hraft.errors import BadAddress
-from hraft.net.addresses import check_no_user, parse_address, parse_prefix, without_query
+from hraft.net.addresses import check_no_user, check_not_only_port, parse_address, parse_prefix, without_query
 
 
 def default_endpoints() -> str:
@@ -31,6 +31,7 @@ def parse_endpoint(text: str) -> str:
         raise BadAddress(f"bad endpoint {shown!r}: the host is missing: write http://host:port")
     if parts.query or parts.fragment:
         raise BadAddress(f"bad endpoint {shown!r}: omit the query: write http://host:port or http://host:port/path")
+    check_not_only_port(parts.netloc)
     prefix = parse_prefix(text, parts.path)
     has_port = not parts.netloc.endswith("]") and ":" in parts.netloc
     netloc = parts.netloc if has_port else f"{parts.netloc}:{443 if parts.scheme == 'https' else 80}"

@@ -88,6 +88,12 @@ def check_no_user(addresses: str) -> None:
         )
 
 
+def check_not_only_port(text: str) -> None:
+    """Raise BadAddress if a port stands in the place of host:port."""
+    if _DIGITS.fullmatch(text):
+        raise _bad(text, f"the host is missing: use host:{text}, such as localhost:{text}")
+
+
 def without_query(text: str) -> str:
     """Return an address for an error message, with `...` instead of its query or fragment, which may contain a token."""
     return re.sub("([?#]).*", r"\1...", text, count=1, flags=re.DOTALL)
@@ -96,6 +102,7 @@ def without_query(text: str) -> str:
 def parse_address(text: str, lowest_port: int = 1) -> Address:
     """Parse host:port, :port or [v6]:port. Raises BadAddress."""
     check_no_user(text)
+    check_not_only_port(text)
     if text.startswith("["):
         host, bracket, rest = text[1:].partition("]")
         if not bracket or not rest.startswith(":"):

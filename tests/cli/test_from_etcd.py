@@ -306,3 +306,10 @@ def test_the_certificates_of_etcdctl(monkeypatch):
     monkeypatch.setattr("hraft.cli.from_etcd.driver_for", lambda *arguments: used.extend(arguments) or FakeEtcd(QUEUE))
     run(Node(), "import-etcd", "old:2379")
     assert ["https://old:2379", "cacert", "cert", "key"] == used
+
+
+@pytest.mark.parametrize("address", ["2379", "https://2379/"])
+def test_a_port_alone_is_not_taken_for_a_host(address):
+    """The resolver would read the number as an IPv4 address, and the password would go there."""
+    with pytest.raises(BadAddress, match="such as localhost:2379"):
+        url_of(address, False, False)

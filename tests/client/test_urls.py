@@ -21,6 +21,10 @@ class EndpointTests(TestCase):
             self.assertIn(repr(text[:100]), str(caught.exception))
             self.assertLess(len(str(caught.exception)), 500)
 
+    def test_a_port_alone_is_not_taken_for_a_host(self) -> None:
+        for text in ("11001", "http://11001", "https://11001/store"):
+            self.assertRaisesRegex(BadAddress, "'11001': the host is missing: .* localhost:11001", parse_endpoint, text)
+
     def test_errors_show_no_secret(self) -> None:
         """Addresses with a password, or with a token in their query, are in variables, and errors in the logs of builds."""
         for endpoints in (

@@ -40,6 +40,9 @@ def refused(cluster: ProcessCluster, *arguments: str) -> tuple[int, str]:
         (["--haddr", "nonsense", "data"], "--haddr: bad address 'nonsense'"),
         (["--snapshot-entries", "-1", "data"], "--snapshot-entries -1"),
         (["--nonesuch"], "not recognized"),
+        (["--log-level", "debug", "data"], "write it before hraft: twist --log-level VALUE hraft"),
+        (["data", "--log-file=log"], "write it before hraft: twist --log-file VALUE hraft"),
+        (["--react", "poll", "data"], "write it before hraft: twist --reactor VALUE hraft"),
         ([], "no data directory"),
     ],
 )
@@ -175,3 +178,9 @@ def test_another_id(cluster: ProcessCluster) -> None:
     assert code == 78
     assert "node0" in line
     assert "node7" in line
+
+
+def test_serve_takes_the_options_of_twist_anywhere_but_needs_their_value(cluster):
+    command = [sys.executable, "-m", "hraft", "serve", "--inmem", "--log-level"]
+    ended = subprocess.run(command, env=cluster.environment, capture_output=True, text=True, timeout=150)
+    assert "write it in full, with its value: --log-level VALUE" in ended.stderr
