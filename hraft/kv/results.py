@@ -140,6 +140,14 @@ def decode_result(data: bytes) -> Result:
         raise BadMessage(f"this is not the result of a command: {error}: {data[:80]!r}") from error
 
 
+def decode_result_or_json(data: bytes) -> object:
+    """Decode the result of a store, whose subclasses may also return other JSON values. Raises ValueError."""
+    try:
+        return decode_result(data)
+    except BadMessage:
+        return msgspec.json.decode(data)
+
+
 def result_of(value: object) -> Result:
     """Return the result of a proposal, which is a Result from this node or JSON from another one. Raises BadMessage."""
     if isinstance(value, Result):

@@ -118,6 +118,17 @@ class EventLog:
     def observer_failed(self, failure: Failure) -> None:
         _log.failure("{node}: internal error in an observer of this node", failure, node=self._node_id)
 
+    def result_changed(self, index: int, type_name: str) -> None:
+        """Log that encoding changes the result of an entry, or fails."""
+        _log.warn(
+            "{node}: JSON cannot represent the result of entry {index} ({type_name}) exactly. A follower returns such results "
+            "only after it has applied the command, and earlier releases of hraft return them changed. Let `apply` return only "
+            "None, booleans, numbers, strings, lists, and dicts with string keys",
+            node=self._node_id,
+            index=index,
+            type_name=type_name,
+        )
+
     # --- Raft ------------------------------------------------------------------------------------
 
     def stepped_down(self, term: int, has_majority: bool) -> None:

@@ -11,10 +11,12 @@ from typing import Any, NoReturn, TypeVar
 from twisted.internet.defer import Deferred, fail, maybeDeferred
 from twisted.python.failure import Failure
 
-from hraft.errors import BadMessage, ChangeRefused, HraftError, NotLeader, OutcomeUnknown, PeerUnreachable, ProposalDropped
+from hraft.errors import ChangeRefused, HraftError, NotLeader, OutcomeUnknown, PeerUnreachable, ProposalDropped
 from hraft.member_names import name_of
 from hraft.node.environment import Environment
 from hraft.node.proposals import Applied
+from hraft.node.results import ResultCodec
+from hraft.node.state_machine import Applier
 from hraft.peers.interface import (
     ChangeOutcome,
     ForwardChange,
@@ -35,11 +37,20 @@ _Response = TypeVar("_Response")
 class Forwarder:
     """Sends requests to the leader."""
 
-    def __init__(self, environment: Environment, node: RaftNode, decode_result: Callable[[bytes], Any]) -> None:
+    def __init__(
+        self,
+        environment: Environment,
+        node: RaftNode,
+        applier: Applier,
+        codec: ResultCodec,
+        when_applied: Callable[[int], Deferred[int]],
+    ) -> None:
         self._node = node
         self._node_id = environment.node_id
         self._transport = environment.transport
-        self._decode_result = decode_result
+        self._applier = applier
+        self._codec = codec
+        self._when_applied = when_applied
         self._heartbeat_interval_ticks = environment.timing.heartbeat_interval_ticks
         #: Requests without a response, each with the term of its leader.
         self._unanswered: dict[int, tuple[int, Deferred[Any]]] = {}
@@ -50,11 +61,17 @@ class Forwarder:
         #: The last entry that a leader has reported as committed. Commands that are forwarded from now on come after it.
         self.committed_index = 0
 
-    def propose(self, command: bytes) -> Deferred[Applied]:
-        """Let the leader propose a command. Fails with NotLeader, ProposalDropped or OutcomeUnknown."""
-        leader_id, request = self._node.known_leader_id, ForwardProposal(command, self._node.current_term)
+    def propose(self, command: bytes, failed: Callable[..., Deferred[Any]], *arguments: Any) -> Deferred[Applied]:
+        """Let the leader propose a command. Fails with NotLeader, ProposalDropped or OutcomeUnknown.
+
+        `failed(failure, *arguments)` is the errback for as long as the leader has not reported the command as committed.
+        """
+        leader_id, request = self._node.known_leader_id, ForwardProposal(command, self._node.current_term, can_compute=True)
         leader = None if leader_id is None else name_of(leader_id)
-        return self._track(self._ask(request)).addCallbacks(self._applied, _not_asked, callbackArgs=(leader,))
+        number = self._applier.own_results.expect(command, self._applier.applied_id.index)
+        response = self._track(self._ask(request)).addErrback(_not_asked)
+        applied: Deferred[Applied] = response.addCallbacks(self._applied, failed, (leader,), errbackArgs=arguments)
+        return applied.addBoth(self._forget, number)
 
     def read_index(self) -> Deferred[ReadIndex]:
         """Request a confirmed read index. Fails with an HraftError."""
@@ -115,14 +132,23 @@ class Forwarder:
             return fail(PeerUnreachable(f"no connection to the leader {leader_id!r}"))
         return maybeDeferred(self._transport.call, leader_id, request)
 
-    def _applied(self, result: ForwardedResult, leader: str | None) -> Applied:
-        self.committed_index = max(self.committed_index, result.index)
-        try:
-            return Applied(result.index, self._decode_result(result.result), leader)
-        except (BadMessage, ValueError) as error:
-            raise OutcomeUnknown(
-                f"committed as entry {result.index}, but cannot decode the leader's response: {error}"
-            ) from error
+    def _applied(self, response: ForwardedResult, leader: str | None) -> Applied | Deferred[Applied]:
+        index = response.index
+        self.committed_index = max(self.committed_index, index)
+        if response.result:
+            return Applied(index, self._codec.decode(response), leader)
+
+        def not_applied(failure: Failure) -> NoReturn:
+            failure.trap(HraftError)
+            raise OutcomeUnknown(f"committed as entry {index}, but not applied on this node yet: {failure.value}")
+
+        return self._when_applied(index).addCallbacks(
+            lambda _: Applied(index, self._applier.own_results.take(index), leader), not_applied
+        )
+
+    def _forget(self, outcome: _Response, number: int) -> _Response:
+        self._applier.own_results.forget(number)
+        return outcome
 
 
 def _not_asked(failure: Failure) -> Failure:

@@ -20,6 +20,7 @@ from hraft.node.environment import Environment, RunInThread
 from hraft.node.events import EventLog
 from hraft.node.interface import StateMachine
 from hraft.node.proposals import Proposals
+from hraft.node.results import OwnResults
 from hraft.raft.node import RaftNode
 from hraft.raft.types import Configuration, Entry, EntryId, EntryKind, Snapshot
 from hraft.turn_share import APPLY_TURN_SECONDS
@@ -52,6 +53,7 @@ class Applier:
         self._applied = applied
         self._events = events
         self.state_machine = state_machine
+        self.own_results = OwnResults()
         #: The last applied entry, and the configuration as of it.
         self.applied_id = EntryId(0, 0)
         self.configuration = Configuration()
@@ -124,6 +126,8 @@ class Applier:
                 # All nodes of hraft 0.1 skipped what they did not support, such as a wrong command of a program.
                 if self.configuration.feature_level:
                     raise
+            if self.own_results.commands:
+                self.own_results.applied(entry, result)
         applied_id = self.applied_id = EntryId(entry.term, entry.index)
         self.entries_since_snapshot_count += 1
         self.bytes_since_snapshot += len(entry.line)

@@ -12,12 +12,17 @@ from unittest.mock import patch
 
 import pytest
 from twisted.internet.defer import succeed
+from twisted.logger import capturedLogs, formatEvent
 
 from hraft.errors import BadCommand, DirectoryUnusable
+from hraft.kv.results import Written
+from hraft.kv.store import KeyValueStore
 from hraft.server.service import HraftService
 from hraft.storage.files import LocalFileSystem
 from tests.support.held_thread import DeafReactor
+from tests.support.node_clusters import Outcome, set_command
 from tests.support.options import parse
+from tests.support.simulated_thread import SimulatedThread
 
 
 class ServiceTests(TestCase):
@@ -74,6 +79,30 @@ class ServiceTests(TestCase):
         service.submit(b'{"op":"later"}').addErrback(errors.append)
         self.assertEqual([BadCommand], [failure.type for failure in errors])
         service.stopService()
+
+    def test_a_single_node_warns_once_about_results_that_json_changes(self) -> None:
+        """The results of a store are no reason, also if a subclass adds others."""
+
+        class Store(KeyValueStore):
+            def apply(self, index: int, command: bytes) -> Any:
+                result = super().apply(index, command)
+                return {set_command("changed", ""): {1: b"x"}, set_command("plain", ""): {"a": 1}}.get(command, result)
+
+        reactor = DeafReactor()
+        service = HraftService(reactor, parse(self.path), state_machine=Store())
+        service._writer.call_briefly = SimulatedThread(reactor)  # type: ignore[method-assign,assignment]
+        with patch("hraft.server.service.listen", return_value=SimpleNamespace(stop=lambda: succeed(None))):
+            service.startService()
+        self.addCleanup(service.stopService)
+        reactor.pump([0.1] * 10)
+        found = []
+        for key in ("store", "plain", "changed", "changed"):
+            with capturedLogs() as events:
+                outcome = Outcome(service.submit(set_command(key, "")))
+                reactor.pump([0.1] * 3)
+            found.append((type(outcome.value.result), sum("JSON" in formatEvent(event) for event in events)))
+        self.assertEqual([(Written, 0), (dict, 0), (dict, 1), (dict, 0)], found)
+        self.assertEqual({1: b"x"}, outcome.value.result)
 
     @pytest.mark.scenario("O13")
     def test_stop_while_joining_sends_no_more_requests(self) -> None:

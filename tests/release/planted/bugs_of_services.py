@@ -82,8 +82,8 @@ CLIENTS = (
         "C18d",
         "a command is forwarded without its term",
         "node/forwarding",
-        "ForwardProposal(command, self._node.current_term)",
-        "ForwardProposal(command)",
+        "ForwardProposal(command, self._node.current_term, ",
+        "ForwardProposal(command, ",
         unseen=_RARE,
     ),
     bug(
@@ -378,8 +378,8 @@ PEERS = (
         "node/service",
         "            if runtime.node.role is not Role.LEADER:\n                raise NotLeader(runtime.node.known_leader_id)\n",
         "",
-        "return self._propose(runtime, command).addCallback",
-        "return runtime.forwarder.propose(command).addCallback",
+        "return self._propose(runtime, request.command).addCallback",
+        "return runtime.forwarder.propose(request.command, fail).addCallback",
         unseen="only slower",
     ),
     bug(

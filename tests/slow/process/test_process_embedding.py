@@ -107,3 +107,18 @@ def test_the_dashboard_works_without_the_store(tally: TallyNode) -> None:
         tab.page.click("#to-locks")
         tab.wait_for("#locks-note", "belongs to an application")
         assert [] == tab.complaints
+
+
+def test_each_node_returns_a_result_that_json_would_change(cluster: ProcessCluster) -> None:
+    """The first node warns about it while it is alone."""
+    program = cluster.folder / "tally.py"
+    program.write_text(APPLICATION.replace("return self.votes[name]", 'return {1: b"x"}'), "utf-8")
+    nodes: list[TallyNode] = []
+    for number in range(2):
+        node = TallyNode(cluster, f"node{number}", program, list(nodes))
+        node.start()
+        nodes.append(node)
+        wait_until(lambda node=node: node.call("POST", "/votes/ada")[0] == 200, f"a vote at {node.name} is counted")  # type: ignore[misc]
+        assert (200, "{1: b'x'}") == node.call("POST", "/votes/ada")
+        nodes[0].wait_for_log("JSON cannot represent")
+    assert 1 == nodes[0].log().count("JSON cannot represent")
