@@ -17,8 +17,16 @@ groups:
         annotations:
           summary: "cluster {{ $labels.cluster }}: {{ $labels.instance }} has restarted three times or more in 15 minutes"
           runbook: docs/errors.md#hraftnoderestarts
+      # Prometheus cannot tell a cluster that is down from a healthy one that rejects its password.
+      - alert: HraftClusterUnreachable
+        expr: max by (cluster) (up{job=~"hraft.*"}) == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "cluster {{ $labels.cluster }}: Prometheus cannot read any node; all are down, or its network, login or certificates are wrong"
+          runbook: docs/errors.md#hraftclusterunreachable
       - alert: HraftNoLeader
-        expr: max by (cluster) (hraft_raft_has_leader or up{job=~"hraft.*"} == 0) < 1
+        expr: max by (cluster) (hraft_raft_has_leader) < 1
         for: 30s
         labels: {severity: critical}
         annotations:

@@ -1,6 +1,8 @@
 # Scrapes a cluster of three nodes. Each node only has its own figures, so all nodes are targets.
 global:
   scrape_interval: 15s
+  # With the default of a minute, an alert for an outage can take more than two.
+  evaluation_interval: 15s
 
 rule_files:
   - prometheus-alerts.yml

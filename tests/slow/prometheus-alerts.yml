@@ -23,7 +23,7 @@ tests:
       - {series: 'hraft_raft_has_leader{job="hraft", cluster="bad", instance="b0"}', values: 0x30}
       - {series: 'hraft_alarm{job="hraft", cluster="bad", instance="b0", kind="state_differs"}', values: 1x30}
       - {series: 'hraft_raft_leader_changes_total{job="hraft", cluster="bad", instance="b0"}', values: 0+1x30}
-      # No node responds.
+      # No node responds, or the password of Prometheus is wrong. It is unknown whether there is a leader.
       - {series: 'up{job="hraft", cluster="down", instance="x0"}', values: 0x30}
       - {series: 'hraft_certificate_info{job="hraft", cluster="good", instance="g0", use="peers", error=""}', values: 1x30}
       - {series: 'hraft_certificate_info{job="hraft", cluster="bad", instance="b0", use="peers", error="damaged"}', values: 1x30}
@@ -50,8 +50,13 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: bad, severity: critical}
             exp_annotations: {summary: "cluster bad: no leader, writes are unavailable", runbook: docs/errors.md#hraftnoleader}
+      - eval_time: 20m
+        alertname: HraftClusterUnreachable
+        exp_alerts:
           - exp_labels: {cluster: down, severity: critical}
-            exp_annotations: {summary: "cluster down: no leader, writes are unavailable", runbook: docs/errors.md#hraftnoleader}
+            exp_annotations: &unreachable
+              summary: "cluster down: Prometheus cannot read any node; all are down, or its network, login or certificates are wrong"
+              runbook: docs/errors.md#hraftclusterunreachable
       - eval_time: 20m
         alertname: HraftNodeDown
         exp_alerts:
@@ -84,7 +89,7 @@ tests:
             exp_annotations: {summary: "cluster bad: n0 has restarted three times or more in 15 minutes", runbook: docs/errors.md#hraftnoderestarts}
       - {eval_time: 30m, alertname: HraftNodeRestarts, exp_alerts: []}
       - eval_time: 15m
-        alertname: HraftNoLeader
+        alertname: HraftClusterUnreachable
         exp_alerts:
           - exp_labels: {cluster: down, severity: critical}
-            exp_annotations: {summary: "cluster down: no leader, writes are unavailable", runbook: docs/errors.md#hraftnoleader}
+            exp_annotations: *unreachable

@@ -211,3 +211,25 @@ def test_alerts_of_several_clusters() -> None:
     tests = Path(__file__).with_name("prometheus-alerts.yml")
     done = subprocess.run(["promtool", "test", "rules", str(tests)], capture_output=True, text=True, timeout=60)
     assert done.returncode == 0, done.stdout + done.stderr
+
+
+@needs_program("promtool", "prometheus")
+def test_a_lost_leader_is_reported_within_a_minute(tmp_path: Path) -> None:
+    """With the intervals of prometheus.yml. Prometheus evaluates its rules only once a minute by default."""
+    folder = ROOT / "hraft" / "deploy"
+    intervals = yaml.safe_load((folder / "prometheus.yml").read_text("utf-8"))["global"]
+    annotations = {"summary": "cluster c: no leader, writes are unavailable", "runbook": "docs/errors.md#hraftnoleader"}
+    alert = {"exp_labels": {"cluster": "c", "severity": "critical"}, "exp_annotations": annotations}
+    test = {
+        "interval": intervals["scrape_interval"],
+        # The leader is lost just after the first scrape.
+        "input_series": [{"series": 'hraft_raft_has_leader{cluster="c"}', "values": "1 0x20"}],
+        "alert_rule_test": [{"eval_time": "1m", "alertname": "HraftNoLeader", "exp_alerts": [alert]}],
+    }
+    rules = {
+        "rule_files": [str(folder / "prometheus-alerts.yml")],
+        "evaluation_interval": intervals.get("evaluation_interval", "1m"),
+    }
+    (tmp_path / "test.yml").write_text(yaml.safe_dump({**rules, "tests": [test]}), "utf-8")
+    done = subprocess.run(["promtool", "test", "rules", str(tmp_path / "test.yml")], capture_output=True, text=True, timeout=60)
+    assert done.returncode == 0, done.stdout + done.stderr
