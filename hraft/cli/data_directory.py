@@ -106,6 +106,12 @@ class Contents:
         """The newest valid snapshot."""
         return self.snapshot_at(None)
 
+    @property
+    def application_snapshot(self) -> Snapshot | None:
+        """The newest valid snapshot, if it is that of an application with its own state machine."""
+        newest = self.newest
+        return None if newest is None or has_store(_path_of(self, newest)) else newest
+
     def snapshot_at(self, index: int | None) -> Snapshot | None:
         """Return the newest valid snapshot at or below `index`, or of all if it is None."""
         sound = [found.snapshot for found in self.snapshots if found.snapshot is not None]
@@ -275,7 +281,17 @@ def read_store(path: str) -> tuple[Layout, KeyValueStore]:
         try:
             return layout, KeyValueStore().restored(read_lines(file.read, layout, path))
         except LogCorrupted as error:
+            if not has_store(path):
+                problem = "has no key-value store, but the state of an application, which this command cannot read"
+                raise LogCorrupted(f"{path} {problem}") from error
             raise LogCorrupted(f"{path}: {error}; if a later version of hraft wrote it, use that version") from error
+
+
+@contextmanager
+def lines_of(contents: Contents, snapshot: Snapshot) -> Iterator[Iterator[bytes]]:
+    """Open a snapshot, and yield an iterator over the lines of its state machine. That raises LogCorrupted."""
+    with _opened(_path_of(contents, snapshot)) as (file, layout):
+        yield read_lines(file.read, layout, file.path)
 
 
 def has_store(path: str) -> bool:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from time import time_ns
 from uuid import uuid4
@@ -14,6 +15,7 @@ from hraft.cli.data_directory import (
     State,
     guess_cluster_id,
     held,
+    lines_of,
     read_contents,
     read_store,
     shown_entry,
@@ -22,7 +24,8 @@ from hraft.cli.data_directory import (
 from hraft.errors import DirectoryUnusable, FormatUnknown, LogCorrupted
 from hraft.kv.store import KeyValueStore
 from hraft.net.addresses import parse_advertised
-from hraft.raft.types import EntryId, Snapshot
+from hraft.raft.codec import new_entry
+from hraft.raft.types import EntryId, EntryKind, HardState, Save, Snapshot
 from hraft.storage.directory import FORMATS, Identity, has_data, is_empty, make_directories, read_identity, write_identity
 from hraft.storage.files import LocalFileSystem
 from hraft.storage.storage import INDEX_NANOSECONDS, Storage, begin_cluster
@@ -71,11 +74,38 @@ def create_cluster(
 ) -> Identity:
     """Create a data directory with a new cluster, and this node as its only voter. `last` is the last entry of `store`.
 
-    Indexes and revisions continue at a much higher number. Changes `store`.
+    Indexes and revisions continue at a much higher number. Changes `store`. Raises as `_new_cluster` does.
+    """
+    with _new_cluster(directory, old_cluster_id, node_id) as (path, identity):
+        index = continue_at_time(store, last.index, now())
+        term, voters = max(1, last.term), {node_id: raft_address}
+        begin_cluster(LocalFileSystem(), path, identity.cluster_id, index, voters, store.snapshot(), term)
+    return identity
+
+
+def _copy_application(directory: str, contents: Contents, snapshot: Snapshot, raft_address: str) -> Identity:
+    """Create a new cluster with the snapshot and the later commands of an application, which only that can apply."""
+    old, files = contents.identity, LocalFileSystem()
+    # The old configurations would bring the old members back.
+    entries = tuple(
+        entry if entry.kind is EntryKind.COMMAND else new_entry(entry.index, entry.term, EntryKind.NOOP)
+        for entry in contents.entries_after(snapshot)
+    )
+    with _new_cluster(directory, old.cluster_id, old.node_id) as (path, identity), lines_of(contents, snapshot) as lines:
+        begin_cluster(files, path, identity.cluster_id, snapshot.index, {old.node_id: raft_address}, lines, snapshot.term)
+        with closing(Storage(files, path, identity.cluster_id)) as storage:
+            storage.recover()
+            storage.save(Save(0, HardState(entries[-1].term if entries else snapshot.term), None, entries))
+    return identity
+
+
+@contextmanager
+def _new_cluster(directory: str, old_cluster_id: str, node_id: str) -> Iterator[tuple[str, Identity]]:
+    """Yield the path of an empty, locked data directory to fill, and its identity. Raises DirectoryUnusable if it contains data.
 
     The new cluster has a new id, so that nodes of the old one cannot connect to it. The first half stays the same: it shows
     clients that their leases are still valid (`hraft.http.messages.cluster_name`). node.json is written last, so no node starts
-    with an incomplete directory. Raises DirectoryUnusable if the directory contains data.
+    with an incomplete directory.
     """
     path = os.path.abspath(os.path.expanduser(directory))
     check_empty(path)
@@ -84,16 +114,13 @@ def create_cluster(
         make_directories(path)
     with held(path, to_change=True):
         check_empty(path)
-        index = continue_at_time(store, last.index, now())
         identity = Identity(old_cluster_id[:16] + uuid4().hex[:16], node_id, FORMATS[-1])
-        term, voters = max(1, last.term), {node_id: raft_address}
-        begin_cluster(files, path, identity.cluster_id, index, voters, store.snapshot(), term)
+        yield path, identity
         # As a node does at startup: verify everything, and start the log after the snapshot.
         storage = Storage(files, path, identity.cluster_id)
         storage.recover()
         storage.close()
         write_identity(files, path, identity)
-    return identity
 
 
 def check_empty(path: str) -> None:
@@ -125,6 +152,8 @@ class Recovery:
         missing = "; the log entries after a gap are ignored" if contents.gap else ""
         missing += f"; later entries are lost, because {contents.lost_end}" if contents.lost_end else ""
         keys = f"{state.store.count()} keys, revision {state.store.revision}"
+        if contents.application_snapshot is not None:
+            keys = "with the state machine of an application"
         has = f"up to entry {state.last.index} of term {state.last.term}, {keys}"
         return (
             f"node {identity.node_id} of cluster {identity.cluster_id} contains all entries {has}{damage}{missing}",
@@ -139,8 +168,9 @@ class Recovery:
 
     def carry_out(self, directory: str) -> Identity:
         """Create the new cluster in a new directory."""
-        state = self.state
-        old = self.contents.identity
+        state, old = self.state, self.contents.identity
+        if (snapshot := self.contents.application_snapshot) is not None:
+            return _copy_application(directory, self.contents, snapshot, self.raft_address)
         return create_cluster(directory, state.store, state.last, old.cluster_id, old.node_id, self.raft_address)
 
 
@@ -148,7 +178,8 @@ def planned_recovery(path: str, raft_address: str | None, skips_unsupported: boo
     """Plan the recovery of a directory. Raises DirectoryUnusable, FormatUnknown, LogCorrupted, Compacted or BadAddress."""
     is_known = _has_identity(path)
     contents = read_contents(path, None if is_known else Identity(guess_cluster_id(path) or uuid4().hex, ""))
-    state = state_at(contents)
+    snapshot = contents.application_snapshot
+    state = state_at(contents) if snapshot is None else _without_store(contents, snapshot)
     if not is_known:
         contents = replace(contents, identity=Identity(contents.identity.cluster_id, _own_id(path, state, raft_address)))
     if state.skipped and not skips_unsupported:
@@ -162,6 +193,13 @@ def planned_recovery(path: str, raft_address: str | None, skips_unsupported: boo
     if address is None:
         raise DirectoryUnusable(f"{path}: {node_id} was not a member at entry {state.last.index}; pass its address with --raddr")
     return Recovery(contents, state, str(parse_advertised(address)))
+
+
+def _without_store(contents: Contents, snapshot: Snapshot) -> State:
+    """Return the last entry and the members of an application, with an empty store."""
+    entries = contents.entries_after(snapshot)
+    configurations = [snapshot.configuration, *(entry.configuration for entry in entries if entry.configuration is not None)]
+    return State(KeyValueStore(), entries[-1].id if entries else snapshot.id, configurations[-1], (), ())
 
 
 def _has_identity(path: str) -> bool:

@@ -18,7 +18,8 @@ from hraft.http.messages import cluster_name
 from hraft.kv.commands import Once, Set, encode_command
 from hraft.kv.results import NotDone
 from hraft.kv.store import KeyValueStore
-from hraft.raft.types import EntryId, Snapshot
+from hraft.raft.codec import new_entry
+from hraft.raft.types import EntryId, EntryKind, HardState, Save, Snapshot
 from hraft.storage.directory import DataDirectory
 from hraft.storage.files import LocalFileSystem
 from hraft.storage.snapshots import encode
@@ -180,6 +181,32 @@ def test_recover_of_what_this_store_does_not_know(tmp_path: Path) -> None:
     before = made.files()
     result = run("recover", made.path, str(tmp_path / "new"))
     assert (5, True, before) == (result.exit_code, "1 commands that this version does not support" in result.stderr, made.files())
+
+
+def test_recover_copies_the_snapshot_and_the_commands_of_an_application(tmp_path: Path) -> None:
+    made, new = Made(tmp_path / "node", last=1), str(tmp_path / "new")
+    made.add(b'{"for":"ada"}', snapshot=[b'["ada",1]'])
+    storage = Storage(LocalFileSystem(), made.path, IDENTITY.cluster_id)
+    storage.recover()
+    storage.save(Save(0, HardState(2), None, (new_entry(3, 2, EntryKind.CONFIGURATION, configuration=MEMBERS),)))
+    storage.close()
+    assert 0 == run("recover", made.path, new).exit_code
+    storage = Storage(LocalFileSystem(), new, read_contents(new).identity.cluster_id)
+    found = storage.recover()
+    with storage.read_snapshot(found.snapshot) as lines:
+        assert [b'["ada",1]'] == list(lines)
+    storage.close()
+    assert ({"n1": "h1:1"}, HardState(2)) == (found.snapshot.configuration.voters, found.hard_state)
+    assert [(b'{"for":"ada"}', None), (b"", None)] == [(each.command, each.configuration) for each in found.entries]
+    assert "state of an application" in run("restore", made.snapshots()[0], str(tmp_path / "restored")).stderr
+
+
+def test_recover_needs_the_address_of_a_member_without_node_json(tmp_path: Path) -> None:
+    made, new = Made(tmp_path / "node"), str(tmp_path / "new")
+    Path(made.path, "node.json").unlink()
+    assert "--raddr: h1:1 for n1, h2:2 for n2" in run("recover", made.path, new).stderr
+    assert 0 == run("recover", made.path, new, "--raddr", "h2:2").exit_code
+    assert ({"n2": "h2:2"}, store_of(20).range()) == (started(new).configuration.voters, started(new).store.range())
 
 
 def test_recover_past_a_wrong_command(tmp_path: Path) -> None:
