@@ -39,7 +39,7 @@ from hraft.http.request_parser import RequestParser
 from hraft.http.resource import ApiResource
 from hraft.http.streams import StreamedResponse, Streaming
 from hraft.http.turns import Scheduler
-from hraft.net.sockets import send
+from hraft.net.sockets import limit_unsent, send
 from hraft.turn_share import SLICE_SECONDS, DeferredCall
 
 #: Large responses are written to the transport in portions of this size, as the client reads.
@@ -52,7 +52,7 @@ PIPELINED_BYTES = 16 * 1024
 PIPELINED_SECONDS = SLICE_SECONDS
 #: How long a refused client may continue to send, so that it reads the response before the connection closes.
 REFUSED_LINGER_SECONDS = 2.0
-#: How long a closing connection may take to deliver what was written to it.
+#: How long a closing connection may take to deliver what was written to it, unless that is the end of a large response.
 HTTP_CLOSE_TIMEOUT_SECONDS = 15.0
 #: A new connection is not considered idle before this time.
 HTTP_GRACE_SECONDS = 0.1
@@ -108,7 +108,7 @@ class ServerHeaders:
 class State(Enum):
     """What a connection does. The timeouts of requests only run while the node waits for the client."""
 
-    #: It waits for the next request, for IDLE_CONNECTION_TIMEOUT_SECONDS.
+    #: It waits for the next request, or until the client reads more of its response, for IDLE_CONNECTION_TIMEOUT_SECONDS.
     IDLE = "idle"
     #: It waits for the rest of a request, until REQUEST_TIMEOUT_SECONDS after its first byte.
     RECEIVING = "receiving"
@@ -172,6 +172,8 @@ class HttpConnection(protocol.Protocol):
         self._streamed: Http1Stream | None = None
         #: The transport's write buffer is full: the client does not read its responses fast enough.
         self._is_full = False
+        #: Until when the client may read the last portion that was written, even if the connection is closing.
+        self._readable_until_seconds = 0.0
         #: Reading from the transport is paused.
         self._is_paused = False
 
@@ -186,6 +188,7 @@ class HttpConnection(protocol.Protocol):
     def connectionMade(self) -> None:
         if ITCPTransport.providedBy(self.transport):
             self.transport.setTcpNoDelay(True)
+        limit_unsent(self.transport)
         self.transport.registerProducer(self, True)
         self._site.opened(self)
         if self._refusal is None:
@@ -283,10 +286,11 @@ class HttpConnection(protocol.Protocol):
         self.transport.abortConnection()
 
     def _close(self) -> None:
-        """Close after sending all data, at the latest after HTTP_CLOSE_TIMEOUT_SECONDS (O4)."""
+        """Close after sending all data, or after a timeout (O4)."""
         if self._state is not CLOSING:
             self._end(b"")
-        self._start_timer(HTTP_CLOSE_TIMEOUT_SECONDS, self.transport.abortConnection)
+        seconds = max(HTTP_CLOSE_TIMEOUT_SECONDS, self._readable_until_seconds - self._clock.seconds())
+        self._start_timer(seconds, self.transport.abortConnection)
         self.transport.unregisterProducer()
         self.transport.loseConnection()
 
@@ -499,6 +503,7 @@ class HttpConnection(protocol.Protocol):
             portion, self._rest = self._rest[:ANSWER_PORTION_BYTES], self._rest[ANSWER_PORTION_BYTES:]
             if not self._rest:
                 self._rest = memoryview(b"")  # An empty slice would keep the response alive.
+            self._progressed()
             send(self.transport, bytes(portion))
         if self._rest and not self._is_full:
             self._later = self._scheduler.later(self._continue_sending)
@@ -543,6 +548,10 @@ class HttpConnection(protocol.Protocol):
             self._timer = self._clock.callLater(self._timeout_seconds, self._close_idle_connection)
         elif is_receiving and self._timer.getTime() > now + self._timeout_seconds:  # An earlier timer restarts itself.
             self._timer.reset(self._timeout_seconds)
+
+    def _progressed(self) -> None:
+        """Give the client time to read what is written now. The buffers may still hold it when the connection begins to close."""
+        self._readable_until_seconds = self._clock.seconds() + limits.IDLE_CONNECTION_TIMEOUT_SECONDS
 
     @property
     def _timeout_seconds(self) -> float:
@@ -590,17 +599,18 @@ class HttpConnection(protocol.Protocol):
         if self._state is CLOSING:
             self._memory.hold(self, 0)  # All written data was sent.
             return
+        self._progressed()
         self._send()
         if self._streamed is not None:
             self._streamed.resume()
-        if self._is_full:
-            return
-        if self._is_last and self._current_request is None and not self._rest:
-            self._close()
-        elif self._current_request is None and self._later is None:
-            self._serve()
-        else:
+        if self._current_request is not None or self._state is CLOSING:
             self._set_reading()
+        elif self._is_full or self._later is not None:
+            self._wait(self._clock.seconds())  # The client has read something, so its timeout begins again.
+        elif self._is_last and not self._rest:
+            self._close()
+        else:
+            self._serve()
 
     def stopProducing(self) -> None:
         """Do nothing: `connectionLost` follows."""

@@ -30,6 +30,7 @@ from hraft.http.memory import UNCOUNTED_BYTES, MemoryBudget
 from hraft.http.messages import CLUSTER, MEANINGFUL, PERCENT, Request, Response, address_of
 from hraft.http.problems import Problem, check_body_size, wrong_cluster
 from hraft.http.streams import LargeBody, StreamedResponse
+from hraft.net.sockets import limit_unsent
 
 #: Results of the URL map that are cached. All keys share one for each method.
 MATCHES_KEPT_COUNT: Final = 256
@@ -212,6 +213,7 @@ class _Exchange(StreamedResponse):
 
     def register(self, producer: IPushProducer) -> None:
         self._producer = producer
+        limit_unsent(self.transport)
         self._request.registerProducer(producer, True)
 
     def write(self, data: bytes) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import errno
 import os
 import socket
+from contextlib import suppress
 from typing import Any, cast
 
 from twisted.internet import tcp
@@ -26,6 +27,8 @@ from hraft.net.addresses import Address, Endpoint
 BACKLOG_CONNECTIONS_COUNT = 511
 #: Connections that are accepted in one reactor turn.
 ACCEPTED_CONNECTIONS_COUNT = 32
+#: Data that the kernel takes for a connection before it can send it: see `limit_unsent`.
+UNSENT_BYTES = 128 * 1024
 
 #: How long to wait for a TCP connection, unless the caller passes another value.
 CONNECT_TIMEOUT_SECONDS = 30.0
@@ -211,17 +214,34 @@ def send(transport: Any, data: bytes) -> None:
         transport.write(data)
 
 
+def _socket_of(transport: Any) -> Any:
+    """Return the socket below a transport and its wrappers, or None if there is no open TCP connection."""
+    while isinstance(transport, ProtocolWrapper):
+        transport = transport.transport
+    return transport.getHandle() if isinstance(transport, tcp.Connection) and transport.connected else None
+
+
+def limit_unsent(transport: Any) -> None:
+    """Let a transport resume its producer in small steps as the other end reads, so that timeouts can count from the last one.
+
+    By default, Linux takes up to 4 MiB, and asks for more only when a third of that was read. A slow client would look like one
+    that does not read. Data in transit is not limited. Does nothing if this is not a TCP connection.
+    """
+    handle = _socket_of(transport)
+    if handle is not None and hasattr(socket, "TCP_NOTSENT_LOWAT"):
+        with suppress(OSError):  # Some sandboxes lack the option.
+            handle.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES)
+
+
 def lose_after(transport: Any, seconds: float) -> None:
     """Close the connection when the other end has not responded to data or TCP keep-alives within this time.
 
     Needed for connections that only send, because the other end may disappear without closing them. Systems other than Linux
     close it after their own timeouts. Does nothing if this is not a TCP connection.
     """
-    while isinstance(transport, ProtocolWrapper):
-        transport = transport.transport
-    if not isinstance(transport, tcp.Connection) or not transport.connected:
+    handle = _socket_of(transport)
+    if handle is None:
         return
-    handle = transport.getHandle()
     handle.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     interval_seconds = max(1, int(seconds / 4))
     values = {"TCP_USER_TIMEOUT": int(1000 * seconds), "TCP_KEEPIDLE": interval_seconds, "TCP_KEEPINTVL": interval_seconds}

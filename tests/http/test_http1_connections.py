@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import socket as sockets
 import sys
+from collections.abc import Mapping
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -24,7 +26,9 @@ from hraft.http.messages import Response
 from hraft.http.site import HttpSite
 from hraft.kv.commands import Set
 from hraft.kv.results import Written
+from hraft.net.sockets import UNSENT_BYTES
 from tests.support import certificates
+from tests.support.requirements import needs
 from tests.support.web_doubles import Client, FakeApplied, Served, get, post
 
 
@@ -37,6 +41,7 @@ class _Socket(StringTransport, tcp.Connection):
     _tempDataBuffer = ()
     sent_count = 0
     is_full = False
+    options: Mapping[tuple[int, int], int] = {}
 
     def write(self, data: bytes) -> None:
         super().write(data)
@@ -44,6 +49,9 @@ class _Socket(StringTransport, tcp.Connection):
             self.producer.pauseProducing()
 
     def setTcpNoDelay(self, enabled: bool) -> None: ...
+
+    def setsockopt(self, level: int, option: int, value: int) -> None:
+        self.options = {**self.options, (level, option): value}
 
     def getHandle(self) -> _Socket:
         return self
@@ -69,6 +77,14 @@ class SendingTests(SynchronousTestCase):
         self.assertEqual(1, socket.sent_count)
         served.node.asked[-1].answer.callback(FakeApplied(1, Written(1, 1)))
         self.assertEqual((7, 2), (socket.value().count(b"HTTP/1.1 200 OK"), socket.sent_count))
+        connection.connectionLost(Failure(ConnectionDone()))
+
+    @needs("linux", hasattr(sockets, "TCP_NOTSENT_LOWAT"), "this system has no TCP_NOTSENT_LOWAT")
+    def test_the_kernel_takes_little_that_it_cannot_send(self) -> None:
+        """Megabytes in its buffer would hide that a slow client reads."""
+        connection, socket = Served().site.buildProtocol(None), _Socket()
+        connection.makeConnection(socket)
+        self.assertEqual({(sockets.IPPROTO_TCP, sockets.TCP_NOTSENT_LOWAT): UNSENT_BYTES}, socket.options)
         connection.connectionLost(Failure(ConnectionDone()))
 
     def test_a_full_socket_is_left_alone(self) -> None:

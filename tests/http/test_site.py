@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import gc
 import json
+from unittest.mock import patch
 
 import pytest
 
 from hraft import limits
+from hraft.http import http1
 from hraft.http.http1 import (
     HTTP_CLOSE_TIMEOUT_SECONDS,
     HTTP_GRACE_SECONDS,
@@ -299,6 +301,50 @@ class SlowClientTests(SiteTestCase):
         self.assertFalse(self.client.is_closed)
         self.clock.advance(HTTP_CLOSE_TIMEOUT_SECONDS)
         self.assertTrue(self.client.transport.is_aborted and self.client.is_closed)
+
+
+class SlowReaderTests(SiteTestCase):
+    """The timeouts count from the last progress of a client, however long its response takes."""
+
+    def ask(self, size_bytes: int, *headers: str) -> None:
+        self.node.put(Set(b"k", b"x" * size_bytes))
+        self.client.send(get("/v1/kv/k?level=stale", *headers))
+
+    def test_a_client_that_reads_steadily_gets_the_whole_response(self) -> None:
+        self.client.transport.is_slow_to_send = True
+        self.ask(1_000_000)
+        received = b""
+        while data := self.client.received():
+            self.assertFalse(self.client.transport.disconnecting)
+            received += data
+            self.clock.advance(limits.IDLE_CONNECTION_TIMEOUT_SECONDS - 1)
+        self.assertGreater(len(received), 1_000_000)
+
+    def test_a_client_that_stops_reading_is_cut_off(self) -> None:
+        self.client.transport.is_slow_to_close = self.client.transport.is_slow_to_send = True
+        self.ask(1_000_000)
+        self.clock.advance(limits.IDLE_CONNECTION_TIMEOUT_SECONDS - 1)
+        self.client.received()
+        self.clock.pump([limits.IDLE_CONNECTION_TIMEOUT_SECONDS, HTTP_CLOSE_TIMEOUT_SECONDS])
+        self.assertTrue(self.client.transport.is_aborted)
+
+    def test_a_client_that_stops_after_a_fast_start_is_cut_off(self) -> None:
+        """Its buffer fills in a later turn, in which the node did not wait for it."""
+        self.client.transport.is_slow_to_close = True
+        with patch.object(http1, "ANSWER_PORTIONS_COUNT", 4):
+            self.ask(1_000_000)
+            self.client.transport.is_slow_to_send = True
+            self.clock.pump([0, limits.IDLE_CONNECTION_TIMEOUT_SECONDS, HTTP_CLOSE_TIMEOUT_SECONDS])
+        self.assertTrue(self.client.transport.is_aborted)
+
+    def test_the_end_of_a_last_response_has_as_much_time_as_the_other_parts(self) -> None:
+        """It is still in the buffers when the node begins to close, and an abort would discard it."""
+        self.client.transport.is_slow_to_close = True
+        self.ask(200_000, "Connection: close")
+        self.clock.advance(limits.IDLE_CONNECTION_TIMEOUT_SECONDS - 1)
+        self.assertFalse(self.client.transport.is_aborted)
+        self.clock.advance(1)
+        self.assertTrue(self.client.transport.is_aborted)
 
 
 class ConnectionLimitTests(SiteTestCase):

@@ -22,6 +22,8 @@ from hraft.web.routing import Endpoint
 
 _log = Logger()
 
+_PORTION_BYTES = 64 * 1024
+
 
 class SnapshotApi:
     """Streams backups, as fast as their clients read.
@@ -111,9 +113,13 @@ class _Stream:
             if not part:
                 self._response.finish()
                 return
-            self._response.write(part)
-            if self._has_room is not None:
-                await self._has_room
+            # A part can have megabytes, and the transport only reports progress when it has sent all that was written.
+            for start in range(0, len(part), _PORTION_BYTES):
+                self._response.write(part[start : start + _PORTION_BYTES])
+                if self._has_room is not None:
+                    await self._has_room
+                if self._is_over:
+                    return
 
     def break_off(self) -> None:
         """Abort the connection, so that the client notices that the backup is incomplete."""

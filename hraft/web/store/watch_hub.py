@@ -58,8 +58,7 @@ def unknown_revision(since: int, revision: int) -> Problem:
 
 def too_slow(position: int) -> Problem:
     """Return the error for a watcher that does not read. The client can resume from its last revision."""
-    seconds, size_kib = limits.WATCH_UNREAD_SECONDS, limits.WATCH_PORTION_BYTES // 1024
-    detail = f"the client read less than {size_kib} KiB in {seconds:g} s; everything up to revision {position} was sent"
+    detail = f"the client read too little in {limits.WATCH_UNREAD_SECONDS:g} s; everything up to revision {position} was sent"
     return Problem(408, "too_slow", detail)
 
 
@@ -415,8 +414,11 @@ class Hub:
             self._disconnect(watcher, stopping())
 
     def is_full(self, watcher: Watcher) -> None:
-        """Stop sending to a watcher whose write buffer is full, and start its timeout."""
-        if watcher in self._watchers and watcher not in self._full:
+        """Stop sending to a watcher whose write buffer is full, and start its timeout.
+
+        Within a large message, the buffer drains and fills without a call of `has_room`. The timeout then begins again.
+        """
+        if watcher in self._watchers:
             if watcher.group is not None:
                 watcher.position = self._sending
                 self._leave(watcher)

@@ -107,8 +107,20 @@ class BackupTests(WatchTestCase):
         self.fill()
         client = self.connect_slow()
         self.assertEqual(1, self.node.parts_count)
-        client.received()
-        self.assertEqual(2, self.node.parts_count)
+        read_bytes = 0
+        while self.node.parts_count == 1:
+            read_bytes += len(client.received())
+        self.assertEqual((2, True), (self.node.parts_count, read_bytes > 128 * 1024))
+
+    def test_a_slow_client_has_time_for_each_portion_of_a_large_value(self) -> None:
+        """A transport reports progress only when its buffer is empty."""
+        self.fill(1, 1_000_000)
+        client, received = self.connect_slow(), b""
+        while data := client.received():
+            self.assertLess(len(data), 200_000)
+            received += data
+            self.served.clock.advance(limits.BACKUP_UNREAD_SECONDS - 1)
+        self.assertTrue(unchunked(received.partition(b"\r\n\r\n")[2])[1])
 
     def test_a_client_that_does_not_read(self) -> None:
         """It holds old values in memory, so it is cut off; and what it has cannot be taken for a whole answer."""

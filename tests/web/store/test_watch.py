@@ -269,6 +269,18 @@ class EndTests(WatchTestCase):
             self.settle()
         self.assertEqual([(1, 500), (2, 1), (3, 500)], [(revision, len(events)) for revision, events in told(unchunked(data)[0])])
 
+    def test_reading_a_part_of_a_large_message_is_progress(self) -> None:
+        client = self.watch()
+        client.transport.is_slow_to_send = True
+        self.node.change(put("a", "x" * 1_000_000))
+        self.settle()
+        for _ in range(4):
+            self.served.clock.pump([1.0] * (int(limits.WATCH_UNREAD_SECONDS) - 1))
+            client.received()
+        self.assertEqual(1, self.watchers())
+        self.served.clock.pump([1.0] * (int(limits.WATCH_UNREAD_SECONDS) + 1))
+        self.assertEqual(0, self.watchers())
+
     def test_within_a_message_there_is_no_other(self) -> None:
         """The connection breaks, so that no client takes half a change for a whole one."""
         client = self.watch()
