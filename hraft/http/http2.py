@@ -55,6 +55,8 @@ STREAM_WINDOW_BYTES = 256 * 1024
 CONNECTION_WINDOW_BYTES = 1024 * 1024
 #: Data that is parsed without looking at the clock.
 PARSED_BYTES = 1024
+#: Data that is still read while the write buffer is full, so that a long response does not hold up the renewal of a lease.
+AHEAD_BYTES = 4096
 #: Data that is sent for one stream before the next one has its turn, and such portions in one turn of the reactor.
 PORTION_BYTES = 64 * 1024
 PORTIONS_COUNT = 64
@@ -209,7 +211,7 @@ class Http2Connection(protocol.Protocol):
         self._counted_bytes = 0
         self._peer = ""
         self._has_asked = False
-        #: When the connection was made, or its last stream has ended.
+        #: When the connection was made, or has last sent data or ended a stream.
         self._idle_since_seconds = 0.0
         #: Checks the streams, or ends a closing connection.
         self._timer: IDelayedCall | None = None
@@ -224,6 +226,8 @@ class Http2Connection(protocol.Protocol):
         #: Parses and sends more after other clients have had their turn.
         self._later: DeferredCall | None = None
         self._is_paused = False
+        #: What was received since the write buffer became full.
+        self._ahead_bytes = 0
         self._idle_frames_count = 0
         self._idle_frames_since_seconds = 0.0
 
@@ -235,6 +239,8 @@ class Http2Connection(protocol.Protocol):
         self._is_send_planned = False
         #: Whether anything was sent since the last frame without a meaning.
         self._has_sent = False
+        #: Whether data of a response was sent since the last check of the streams.
+        self._has_progressed = False
         #: The transport's write buffer is full.
         self._is_full = False
 
@@ -336,6 +342,8 @@ class Http2Connection(protocol.Protocol):
     def dataReceived(self, data: bytes) -> None:
         if not self._is_closing:
             self._unread += data
+            if self._is_full:
+                self._ahead_bytes += len(data)
             if self._later is None:
                 self._parse()
             else:
@@ -369,8 +377,8 @@ class Http2Connection(protocol.Protocol):
         scheduler.spend(now - began_seconds)
 
     def _set_reading(self) -> None:
-        """Pause or resume the transport. It is not read while the client does not read, or has sent too much ahead."""
-        is_paused = self._is_full or len(self._unread) > PORTION_BYTES
+        """Pause or resume the transport. It is not read while the client sends without reading, or has sent too much ahead."""
+        is_paused = self._ahead_bytes > AHEAD_BYTES or len(self._unread) > PORTION_BYTES
         if is_paused != self._is_paused and not self._is_closing:
             self._is_paused = is_paused
             if is_paused:
@@ -496,6 +504,8 @@ class Http2Connection(protocol.Protocol):
                 del self._ready[stream]
                 sent_bytes += self._send_portion(stream)
                 self._count(stream)
+            if sent_bytes:
+                self._has_progressed, self._idle_since_seconds = True, self._clock.seconds()
             send(self.transport, self._h2.data_to_send())
         if self._ready and not self._is_full and self._later is None:
             self._later = self._scheduler.later(self._parse)
@@ -589,12 +599,13 @@ class Http2Connection(protocol.Protocol):
         """
         self._timer = None
         now = self._clock.seconds()
+        has_progressed, self._has_progressed = self._has_progressed, False
         is_short = not self._memory.has_room(self._memory.limit_bytes // 2)
         for stream in list(self._streams.values()):
             is_unread = stream.unsent and (is_short or stream.trailers is not None)
             if not (is_unread or (stream.unread and stream.is_reading)):
                 stream.waiting_since_seconds = None
-            elif stream.waiting_since_seconds is None:
+            elif stream.waiting_since_seconds is None or (has_progressed and self._waits_for_others(stream)):
                 stream.waiting_since_seconds = now
             elif now - stream.waiting_since_seconds >= limits.REQUEST_TIMEOUT_SECONDS:
                 if is_unread or stream.receiver is None:
@@ -604,15 +615,21 @@ class Http2Connection(protocol.Protocol):
         if self._streams and not self._is_closing:
             self._timer = self._clock.callLater(CHECK_SECONDS, self._check_streams)
 
+    def _waits_for_others(self, stream: Http2Stream) -> bool:
+        """Return whether only the other responses of the connection keep a stream from sending, or from receiving."""
+        if not stream.unsent:
+            return self._is_full
+        state = self._h2.streams.get(stream.number)
+        return state is not None and state.outbound_flow_control_window > 0
+
     # --- called by the transport -----------------------------------------------------------------
 
     def pauseProducing(self) -> None:
         """Stop sending, because the client does not read."""
         self._is_full = True
-        self._set_reading()
 
     def resumeProducing(self) -> None:
-        self._is_full = False
+        self._is_full, self._ahead_bytes = False, 0
         if not self._is_closing:
             self._send()
             self._set_reading()

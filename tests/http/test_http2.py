@@ -444,6 +444,90 @@ class LimitTests(Http2TestCase):
         self.assertEqual(2, sum(isinstance(event, StreamReset) for event in self.talk()))
         self.assertEqual(0, self.served.site.memory.used_bytes)
 
+    def respond(self, count: int, size_bytes: int) -> list[int]:
+        """Make calls, and begin to send a response of this size to each."""
+        numbers = [self.ask(path=b"/wait") for _ in range(count)]
+        self.talk()
+        for receiver in self.receivers[-count:]:
+            receiver.stream.send(b"x" * size_bytes, HEAD, TRAILERS)
+        return numbers
+
+    def read_slowly(self) -> list[Event]:
+        """Read what has arrived at each check of the streams, until nothing more arrives."""
+        events: list[Event] = []
+        self.clock.advance(0)
+        while data := self.client.received():
+            events += self.h2.receive_data(data)
+            self.clock.advance(http2.CHECK_SECONDS)
+        return events
+
+    def open_the_windows(self) -> None:
+        self.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 10**8})
+        self.h2.increment_flow_control_window(10**8)
+
+    def test_responses_that_wait_for_their_turn_are_not_reset(self) -> None:
+        """The client reads steadily, but one round of all streams takes longer than the timeout."""
+        self.open_the_windows()
+        self.client.transport.is_slow_to_send = True
+        numbers = self.respond(20, 100_000)
+        self.assertEqual(numbers, sorted(event.stream_id for event in self.read_slowly() if isinstance(event, StreamEnded)))
+
+    def test_responses_that_wait_for_the_window_of_the_connection_are_not_reset(self) -> None:
+        numbers, events = self.respond(20, 60_000), self.talk()
+        for _ in numbers:
+            self.clock.advance(http2.CHECK_SECONDS)
+            self.h2.increment_flow_control_window(60_000)
+            events += self.talk()
+        self.assertEqual(numbers, sorted(event.stream_id for event in events if isinstance(event, StreamEnded)))
+
+    def test_an_unread_response_is_reset_while_others_are_read(self) -> None:
+        self.h2.increment_flow_control_window(10**8)
+        unread, events = self.respond(1, 100_000), self.talk()
+        for _ in range(int(limits.REQUEST_TIMEOUT_SECONDS / http2.CHECK_SECONDS + 2)):
+            self.clock.advance(http2.CHECK_SECONDS)
+            self.ask(b"a")
+            events += self.talk()
+        self.assertEqual(unread, [event.stream_id for event in events if isinstance(event, StreamReset)])
+
+    def test_responses_are_reset_when_the_connection_is_not_read(self) -> None:
+        self.open_the_windows()
+        self.client.transport.is_slow_to_send = True
+        self.respond(20, 100_000)
+        self.clock.pump([0] + [http2.CHECK_SECONDS] * int(limits.REQUEST_TIMEOUT_SECONDS / http2.CHECK_SECONDS + 1))
+        self.assertEqual(0, self.served.site.memory.used_bytes)
+
+    def test_a_request_does_not_time_out_behind_a_response_that_is_being_read(self) -> None:
+        """The node reads only a little of it meanwhile."""
+        self.open_the_windows()
+        self.client.transport.is_slow_to_send = True
+        self.ask(b"a", is_last=False)
+        numbers = self.respond(1, 2_000_000)
+        events = self.read_slowly()
+        self.assertEqual(numbers, [event.stream_id for event in events if isinstance(event, StreamEnded)])
+
+    def test_small_requests_are_read_during_a_long_response(self) -> None:
+        """A lease would end while its renewal waits in the socket."""
+        self.open_the_windows()
+        self.client.transport.is_slow_to_send = True
+        self.respond(1, 2_000_000)
+        self.clock.advance(0)
+        self.ask(b"a")
+        self.client.send(self.h2.data_to_send())
+        self.assertEqual((True, "producing"), (self.client.transport.is_full, self.client.transport.producerState))
+
+    def test_a_client_that_reads_is_not_the_one_that_was_idle_longest(self) -> None:
+        self.open_the_windows()
+        self.client.transport.is_slow_to_send = True
+        self.respond(1, 2_000_000)
+        self.clock.advance(1)
+        others = [self.served.connect(), self.served.connect()]
+        for other in others:
+            other.send(get("/status"))
+        self.clock.advance(1)
+        self.client.received()
+        others.append(self.served.connect())
+        self.assertIn(b"too_many_connections", others[0].received())
+
     def test_an_incomplete_request_times_out(self) -> None:
         """Its rest has as much time as with HTTP/1.1. A stream in which nothing was begun can stay open."""
         for body in (b"", b"a"):
