@@ -417,7 +417,7 @@ class Logins:
         """
         if name is None:
             # The response time may reveal parts of the hash of a token, but nothing about the token.
-            return self._by_token.get(hash_token(secret.decode("utf-8", "surrogateescape")))
+            return self._by_token.get(_token_hash(secret))
         while True:
             kept = self._password_of(name)
             is_right = await self._passwords.run(failures_count, is_password, secret, kept)
@@ -446,6 +446,16 @@ def _remember(cache: dict[_Key, _Value], key: _Key, value: _Value) -> None:
     cache[key] = value
     if len(cache) > LOGINS_KEPT_COUNT:
         del cache[next(iter(cache))]
+
+
+def secret_hash_of(header: bytes, user: User) -> str:
+    """Return the stored hash of the password or token with which this Authorization header has logged a user in."""
+    name, secret = _parse(header)
+    return _token_hash(secret) if name is None else user.password or ""
+
+
+def _token_hash(token: bytes) -> str:
+    return hash_token(token.decode("utf-8", "surrogateescape"))
 
 
 def _parse(header: bytes) -> tuple[str | None, bytes]:

@@ -10,7 +10,7 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from hraft.errors import LeaseNotFound
+from hraft.errors import LeaseNotFound, LoginNeeded
 from hraft.etcd.errors import INTERNAL, UNAVAILABLE, UNKNOWN, EtcdError, check_key, error_of
 from hraft.etcd.lock_queues import queue_of
 from hraft.etcd.messages import (
@@ -59,6 +59,8 @@ def _acquired(
             user = service.logins.user_called(request.user)
             if user is None:
                 raise forbidden(f"permission denied: user {request.user!r} was removed")
+            if request.secret_hash not in (user.password, *user.tokens):
+                raise LoginNeeded("the password or token of this call was revoked while it waited")
             check_role(WRITER, user)
             check_keys(keys, user)
 

@@ -36,7 +36,8 @@ class Request(msgspec.Struct, frozen=True, gc=False):
     """A request as handlers see it. `path` and `query` are percent-encoded, without the question mark between them.
 
     `headers` has the received headers that are in MEANINGFUL; those with the same name are in order. `host` is the Host header,
-    `peer` the client's address, and `user` the name of the user, which the guard sets if authentication is on.
+    `peer` the client's address, and `user` the name of the user, which the guard sets if authentication is on. For an
+    endpoint that may wait, it also sets `secret_hash`, which is one of the user's hashes until the password or token is revoked.
     """
 
     method: bytes
@@ -47,6 +48,7 @@ class Request(msgspec.Struct, frozen=True, gc=False):
     host: bytes = b""
     peer: str = ""
     user: str = ""
+    secret_hash: str = ""
 
     def header(self, name: bytes) -> bytes | None:
         """Return the value of a header in MEANINGFUL, or None. Repeated headers are joined by commas (RFC 9110, Section 5.3)."""

@@ -44,7 +44,8 @@ class FollowerTests(SynchronousTestCase):
         return self.cluster.wait_for(maybeDeferred(self.executor.execute, plan))
 
     def call(self, name, message=None):
-        return self.carry_out(PLANS[name](self.service, message, Request(b"POST", b"/", b"", b"", user="admin")))
+        request = Request(b"POST", b"/", b"", b"", user="admin", secret_hash=USERS["admin"].password)
+        return self.carry_out(PLANS[name](self.service, message, request))
 
     def lag(self):
         """Let the follower receive no entries and no commit index. The leader still answers its requests."""

@@ -12,6 +12,7 @@ from twisted.internet.task import Clock
 
 from hraft import errors
 from hraft.auth.logins import Logins
+from hraft.auth.users import hash_password, hash_token
 from hraft.etcd import lock_queues, read_transactions
 from hraft.etcd import messages as m
 from hraft.etcd.errors import error_of
@@ -410,6 +411,39 @@ class UserTests(ServicesTestCase):
         self.logins.replace({name: user for name, user in USERS.items() if name != "web"})
         self.node.change(Delete(b"web/a/holder"))
         self.assertEqual(("7", "14", 0), (self.end(waiter)[0], self.end(observer)[0], self.store.count()))
+
+    def change_user(self, name, **fields):
+        self.logins.replace({**USERS, name: replace(USERS[name], **fields)})
+
+    def test_a_revoked_token(self):
+        """Its calls leave the queue without the lock. A call with another token of the user keeps its place."""
+        self.node.change(Set(b"web/a/holder", b""))
+        token = EVERYBODY["web"]
+        calls = [self.lock(0, b"web/a", token=token), self.begin(ELECTION + "Campaign", m.CampaignRequest(b"web/a"), token=token)]
+        clients = {path: self.served.connect() for path in ("lock/lock", "election/campaign")}
+        for path, client in clients.items():
+            client.send(post(b'{"name":"d2ViL2E="}', f"Authorization: {token}", path=f"/v3/{path}"))
+        other = self.lock(1200, b"web/a", token="Bearer another")
+        self.change_user("web", tokens=USERS["web"].tokens[1:])
+        self.node.change(Delete(b"web/a/holder"))
+        self.assertEqual([("16", "etcdserver: invalid auth token")] * 2, [self.end(number) for number in calls])
+        self.assertEqual([b"HTTP/1.1 401"] * 2, [client.received()[:12] for client in clients.values()])
+        self.assertEqual(("0", 1), (self.end(other)[0], self.store.count()))
+
+    def test_a_changed_password(self):
+        """The token of `auth/authenticate` contains the old one."""
+        self.node.change(Set(b"l/holder", b""))
+        waiter = self.lock(1001, token=EVERYBODY["admin"])
+        self.change_user("admin", password=hash_password(b"new", log_n=10))
+        self.node.change(Delete(b"l/holder"))
+        self.assertEqual(("16", 0), (self.end(waiter)[0], self.store.count()))
+
+    def test_a_password_stays_valid_when_the_tokens_change(self):
+        self.node.change(Set(b"l/holder", b""))
+        waiter = self.lock(1001, token=EVERYBODY["admin"])
+        self.change_user("admin", tokens=(hash_token("new"),))
+        self.node.change(Delete(b"l/holder"))
+        self.assertEqual("0", self.end(waiter)[0])
 
     def test_a_holder_that_is_removed_meanwhile_does_not_get_its_lock_again(self):
         self.lock(1200, b"web/a", token=EVERYBODY["web"])
