@@ -277,6 +277,15 @@ class LockTests(ServicesTestCase):
         asked.answer.callback(FakeApplied(1, self.store.apply(1, asked.arguments[0])))
         self.assertEqual(([1001], {}), (self.queue(), self.service.queues._tasks))
 
+    def test_a_repeated_call_takes_over_the_key_that_a_killed_node_has_left(self):
+        self.lock(1001)
+        self.call("KV/Put", m.PutRequest(b"l/%x" % 1002, lease=1002), m.PutResponse)
+        last = self.lock(1003)
+        self.unlock(1001)
+        self.assertEqual((("0", ""), None), (self.end(self.lock(1002)), self.end(last)))
+        self.unlock(1002)
+        self.assertEqual(("0", ""), self.end(last))
+
     def test_a_late_withdrawal_spares_the_next_call(self):
         """The client has tried again with the same lease, and holds the lock by then."""
         _, second = map(self.lock, (1001, 1002))
