@@ -10,7 +10,7 @@ import re
 from zlib import crc32
 
 from hraft.raft.types import ORIGIN, EntryId
-from hraft.storage.files import FileSystem, sync_directory, write_all
+from hraft.storage.files import FileSystem, write_all
 
 _NAME = "commit.json"
 _NOTE = re.compile(rb'(\{"index":(\d{1,19}),"term":(\d{1,19})),"crc":"([0-9a-f]{8})"\}\n')
@@ -27,12 +27,6 @@ def write_commit_note(file_system: FileSystem, directory: str, entry_id: EntryId
     finally:
         file.close()
     file_system.rename(temporary, f"{directory}/{_NAME}")
-
-
-def remove_commit_note(file_system: FileSystem, directory: str) -> None:
-    """Remove the file durably."""
-    file_system.remove(f"{directory}/{_NAME}")
-    sync_directory(file_system, directory)
 
 
 def read_commit_note(file_system: FileSystem, directory: str) -> EntryId:

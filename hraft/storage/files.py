@@ -9,7 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import shlex
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from types import TracebackType
 from typing import Protocol
@@ -360,8 +360,10 @@ class FailStop:
     because the data on disk is unknown. All threads share one instance.
     """
 
-    def __init__(self, directory: str) -> None:
+    def __init__(self, directory: str, last_index: Callable[[], int] = lambda: 0) -> None:
+        """`last_index` returns the last durable entry of the log, or 0. The arguments are for the message about a lost file."""
         self._directory = directory
+        self._last_index = last_index
         self._reason = ""
 
     @property
@@ -377,9 +379,11 @@ class FailStop:
             self._reason = str(error)
         elif isinstance(error, FileNotFoundError):
             self._reason = (
-                f"{error.filename} was deleted, moved or replaced while the node was running. A copy that was made meanwhile may "
-                f"lack acknowledged writes. Run `hraft log verify {shlex.quote(self._directory)}` before you start the node again"
+                f"{error.filename} was deleted, moved or replaced while the node was running. "
+                f"Run `hraft log verify {shlex.quote(self._directory)}` before you start the node again"
             )
+            if last_index := self._last_index():
+                self._reason += f": it must be valid up to entry {last_index}. A copy that ends earlier lacks acknowledged writes"
             raise StorageFailed(self._reason) from error
         elif isinstance(error, OSError):
             if is_full(error):

@@ -3,8 +3,9 @@
 A batch is the unit of one save. It is written with one write and one fdatasync. Batches are stored in segment files.
 
 Only one save is in flight at a time, so a crash can damage only the last batch. At startup, a damaged last batch is a torn
-tail and is removed. If any part of a later batch follows the damage, the damaged batch had been acknowledged. Such damage is
-corruption and is never removed. It is ignored only if a valid snapshot covers all entries that may be affected.
+tail and is removed, unless `log_end` shows that it was complete. If any part of a later batch follows the damage, the damaged
+batch had been acknowledged. Such damage is corruption and is never removed. It is ignored only if a valid snapshot covers all
+entries that may be affected.
 """
 
 from __future__ import annotations
@@ -384,6 +385,11 @@ class Journal:
         return self._last_batch
 
     @property
+    def last_index(self) -> int:
+        """The index of the last entry."""
+        return self._next_index - 1
+
+    @property
     def first_segment(self) -> str:
         """The name of the oldest segment; empty if there is none."""
         return self._segments[0].name if self._segments else ""
@@ -398,19 +404,6 @@ class Journal:
         if self._file is not None:
             sync(self._file)
             sync_directory(self._file_system, self._directory)
-
-    def repair(self, torn: TornTail | None) -> None:
-        """Remove a torn tail durably, so that the next batch follows a valid one."""
-        if torn is None:
-            return
-        if torn.end == 0:
-            self._file_system.remove(f"{self._directory}/{torn.name}")
-            sync_directory(self._file_system, self._directory)
-            return
-        assert self._file is not None
-        self._file.truncate(torn.end)
-        sync(self._file)
-        self._allocated = torn.end
 
     def check_files(self) -> None:
         """Raise FileNotFoundError if a segment is gone, or was replaced or shortened, so that a start would not find it whole."""
@@ -544,6 +537,24 @@ class Journal:
 
     def _path(self, segment: Segment) -> str:
         return f"{self._directory}/{segment.name}"
+
+
+def repair(file_system: FileSystem, directory: str, found: FoundLog) -> None:
+    """Remove a torn tail durably, so that the next batch follows a valid one."""
+    torn = found.torn
+    if torn is None:
+        return
+    path = f"{directory}/{torn.name}"
+    if torn.end == 0:
+        file_system.remove(path)
+        sync_directory(file_system, directory)
+        return
+    file = file_system.open(path)
+    try:
+        file.truncate(torn.end)
+        sync(file)
+    finally:
+        file.close()
 
 
 def _check_batch_end(file: File, end: int) -> None:

@@ -28,15 +28,14 @@ def missing_end(path: str, log: FoundLog, covered_index: int, end: LogEnd | None
 
     `end` and `committed` are the notes of `log_end` and `commit_note`. A directory of an earlier release has only the second one.
     """
-    # The remains of a last batch count as a torn tail, even if a note names that batch.
-    is_torn = log.torn is not None and log.torn.end > 0
-    if end is not None and end.batch > log.last_batch + is_torn:
+    if end is not None and end.batch > log.last_batch:
         found = f"ends with batch {log.last_batch}" if log.last_batch else "has no batch"
-        file = f"{path}/log/{end.segment} is missing, empty or an earlier copy"
+        file = f"{path}/log/{end.segment} is missing, damaged or an earlier copy"
         return f"{file}: the log {found}, but had reached batch {end.batch}"
-    if committed.index > max(covered_index, log.next_index - 1) and not is_torn:
+    if committed.index > max(covered_index, log.next_index - 1):
         found = f"the log ends with entry {log.next_index - 1}, but had reached entry {committed.index}"
-        return f"the newest segment in {path}/log is missing, empty or an earlier copy: {found}"
+        file = f"the newest segment in {path}/log" if log.torn is None else f"{path}/log/{log.torn.name}"
+        return f"{file} is missing, damaged or an earlier copy: {found}"
     if end is None and covered_index and not log.segments:
         return f"the segments in {path}/log are missing or empty: there is only the snapshot of entry {covered_index}"
     return ""

@@ -15,9 +15,9 @@ from hraft import limits
 from hraft.errors import LogCorrupted
 from hraft.feature_level import FEATURE_LEVEL
 from hraft.raft.types import ORIGIN, Configuration, Entry, EntryId, HardState, Save, Snapshot
-from hraft.storage.commit_note import read_commit_note, remove_commit_note, write_commit_note
+from hraft.storage.commit_note import read_commit_note, write_commit_note
 from hraft.storage.files import FailStop, FileSystem, after_a_loss, is_full, sync_directory, unless_out_of_descriptors
-from hraft.storage.log import SEGMENT_BYTES, SEGMENT_PADDING_BYTES, FoundLog, Journal, read_log
+from hraft.storage.log import SEGMENT_BYTES, SEGMENT_PADDING_BYTES, FoundLog, Journal, read_log, repair
 from hraft.storage.log_end import LogEnd, read_log_end, write_log_end
 from hraft.storage.missing_files import missing_beginning, missing_end
 from hraft.storage.snapshots import FoundSnapshots, ReceivedSnapshot, SnapshotFile, Snapshots, encode, snapshot_name
@@ -86,7 +86,7 @@ class Storage:
         self._segment_bytes = segment_bytes
         self._padding_bytes = padding_bytes
         self._pace = pace
-        self._fail_stop = FailStop(path)
+        self._fail_stop = FailStop(path, lambda: 0 if self._journal is None else self._journal.last_index)
         self._snapshots = Snapshots(file_system, f"{path}/snapshots", cluster_id, self._fail_stop, pace)
         self._journal: Journal | None = None
         #: The segment that `log_end` names durably.
@@ -108,16 +108,14 @@ class Storage:
             end = read_log_end(self._file_system, self._path, self._cluster_id)
             committed = read_commit_note(self._file_system, self._log_path)
             self._check_complete(log, snapshots, end, committed)
-            notes = (*self._torn_notes(log, end), *self._covered_notes(log, covered_index), *self._damaged_notes(snapshots))
+            notes = (*self._torn_notes(log), *self._covered_notes(log, covered_index), *self._damaged_notes(snapshots))
+            repair(self._file_system, self._log_path, log)
+            self._snapshots.set_aside(snapshots)
             journal = self._journal = Journal(self._file_system, self._log_path, log, self._segment_bytes, self._padding_bytes)
-            # Only what is durable may be noted, and no note may name a torn tail once that is removed.
+            # Only what is durable may be noted or acknowledged.
             journal.sync()
             sync_directory(self._file_system, f"{self._path}/snapshots")
             self._note_end(journal, is_durable=True)
-            if committed.index > max(covered_index, log.next_index - 1):
-                remove_commit_note(self._file_system, self._log_path)
-            journal.repair(log.torn)
-            self._snapshots.set_aside(snapshots)
             if newest is None:
                 found = Recovered(log.hard_state, None, ORIGIN, log.entries, notes)
             else:
@@ -263,14 +261,12 @@ class Storage:
             notes = (*notes, note)
         return Recovered(hard_state, newest, newest.id, (), notes)
 
-    def _torn_notes(self, log: FoundLog, end: LogEnd | None) -> Iterator[str]:
-        torn = log.torn
-        if torn is not None:
-            reason = "because the node or its machine stopped before it was acknowledged"
-            if end is not None and end.batch >= torn.batch:
-                reason = "which had been complete, so this node has lost what it acknowledged last. Check this disk"
-            removed = f"{self._log_path}/{torn.name}: removed the incomplete last batch {torn.batch}"
-            yield f"{removed}, {reason} (byte {torn.end} to {torn.size})"
+    def _torn_notes(self, log: FoundLog) -> Iterator[str]:
+        if log.torn is not None:
+            yield (
+                f"{self._log_path}/{log.torn.name}: removed the incomplete last batch {log.torn.batch}, because the node or its "
+                f"machine stopped before it was acknowledged (byte {log.torn.end} to {log.torn.size})"
+            )
 
     def _covered_notes(self, log: FoundLog, covered_index: int) -> Iterator[str]:
         for problem in log.covered:

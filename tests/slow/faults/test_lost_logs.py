@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 import subprocess
 import sys
@@ -37,7 +38,9 @@ def test_a_voter_whose_damaged_log_was_deleted_does_not_vote(cluster):
     first, second, third = with_old_value(cluster)
     third.terminate()
     cluster.write("x", "new")
-    cluster.write("later", "1")
+    second.wait_for_value("x", "new")
+    noted, last_index = second.directory / "log" / "commit.json", second.status()["last_index"]
+    wait_until(lambda: json.loads(noted.read_bytes())["index"] >= last_index, "the write is noted")
     first.kill()
     second.kill()
     [segment] = second.directory.glob("log/*.jsonl")

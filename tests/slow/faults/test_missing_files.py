@@ -37,8 +37,8 @@ from tests.support.simulated_thread import SimulatedThread
 
 pytestmark = pytest.mark.scenario("D24")
 
-#: What a stopped node cannot tell from a crash or from its first start: a fault of the whole directory. The last two tests have
-#: the other cases. docs/recovery.md#missing-files has the same list.
+#: What a stopped node cannot tell from a crash or from its first start: a fault of the whole directory. The last test has the
+#: other case. docs/recovery.md#missing-files has the same list.
 UNNOTICED = {(".", "delete"), (".", "empty"), (".", "put back")}
 STOP_SECONDS = 5.0
 SEGMENT_BYTES = 1500
@@ -346,6 +346,29 @@ def test_a_directory_of_an_earlier_release_is_checked_with_what_it_has(kind, tmp
         assert not start_after(path, "log", None), names
 
 
+@pytest.mark.parametrize("deleted", ["log-end.json", "log/commit.json"])
+def test_a_damaged_last_batch_that_was_acknowledged_is_no_torn_tail(tmp_path, deleted):
+    path = tmp_path / "node"
+    Node(path).run(1).write(2).run(1).stop()
+    [segment] = path.glob("log/*.jsonl")
+    segment.write_bytes(segment.read_bytes()[:-5])
+    delete(path / deleted)
+    assert not start_after(path, f"log/{segment.name}", None)
+
+
+def test_a_directory_that_was_emptied_under_its_node_starts_anew_only_on_request(tmp_path):
+    """A supervisor starts the node again, and a new, empty cluster would take the place of the old one."""
+    path = tmp_path / "node"
+    node = Node(path).run(1).write(1)
+    empty(path)
+    node.run(STOP_SECONDS).kill()
+    assert "valid up to entry 3" in node.halted[0]
+    with pytest.raises(HraftError, match=f"To start without data, delete {path}/log-end.json"):
+        Node(path)
+    delete(path / "log-end.json")
+    assert 0 == Node(path).run(1).service.node.state_machine.count()
+
+
 def test_the_owner_of_a_single_node_can_accept_a_loss(tmp_path):
     path = tmp_path / "node"
     killed(path, lambda: None)
@@ -404,17 +427,4 @@ def test_a_killed_node_does_not_miss_the_batches_of_its_last_second(tmp_path):
     node.service.node._runtime.catch_up.stop()
     node.write(1).kill()
     put_back(earlier, path / "log")
-    assert start_after(path, "log", promised)
-
-
-def test_a_damaged_last_batch_is_removed_like_a_torn_tail_but_with_a_warning(tmp_path):
-    path = tmp_path / "node"
-    node = Node(path).run(1).write(1)
-    promised = node.promises()
-    node.write(1).run(1).stop()
-    [segment] = path.glob("log/*.jsonl")
-    segment.write_bytes(segment.read_bytes()[:-5])
-    [note] = Storage(LocalFileSystem(), str(shutil.copytree(path, tmp_path / "copy")), promised[0]).recover().notes
-    assert "has lost what it acknowledged last" in note
-    assert start_after(path, "log", promised)
     assert start_after(path, "log", promised)
