@@ -8,7 +8,10 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
+from copy import deepcopy
 from typing import Any
+
+import msgspec
 
 from hraft.errors import BadMessage, OutcomeUnknown
 from hraft.node.events import EventLog
@@ -18,6 +21,8 @@ from hraft.raft.types import Entry
 
 #: Results that a follower keeps until the leader responds. This is twice the number of requests that it can have sent.
 KEPT_RESULTS_COUNT = 8192
+#: Results that are not sent are only checked for the warning, until they have had this size together.
+CHECKED_BYTES = 256 * 1024
 
 
 class ResultCodec:
@@ -28,6 +33,7 @@ class ResultCodec:
         self._decode = decode
         self._events = events
         self._has_warned = False
+        self._checked_bytes = 0
 
     def response(self, applied: Applied, can_compute: bool | None) -> ForwardedResult:
         """(leader) Return the response to a forwarded command. Raises OutcomeUnknown if the follower cannot get the result."""
@@ -49,8 +55,8 @@ class ResultCodec:
 
     def check(self, applied: Applied) -> Applied:
         """Warn also about a result that is not sent, so that a developer sees the warning with a single node."""
-        if not self._has_warned:
-            self._encoded(applied)
+        if not self._has_warned and self._checked_bytes < CHECKED_BYTES:
+            self._checked_bytes += len(self._encoded(applied)[0] or b"")
         return applied
 
     def _encoded(self, applied: Applied) -> tuple[bytes | None, bool]:
@@ -77,6 +83,16 @@ def _is_same(result: Any, decoded: Any) -> bool:
     if kind is list:
         return len(result) == len(decoded) and all(map(_is_same, result, decoded))
     return bool(result == decoded)
+
+
+def _kept(result: Any) -> Any:
+    """Return a result as it is now. A state machine may return its own collections, which the next entry changes."""
+    if isinstance(result, msgspec.Struct) and result.__struct_config__.frozen:  # Such as all results of the store.
+        return result
+    try:
+        return deepcopy(result)
+    except Exception:  # A result can be any object.
+        return result
 
 
 class OwnResults:
@@ -107,8 +123,7 @@ class OwnResults:
     def applied(self, entry: Entry, result: Any) -> None:
         """Keep the result of an entry if its command is expected."""
         if entry.command in self.commands:
-            # A state machine may return one of its own collections, which the next entry changes.
-            self._results[entry.index] = result.copy() if type(result) in (dict, list, set, bytearray) else result
+            self._results[entry.index] = _kept(result)
             if len(self._results) > KEPT_RESULTS_COUNT:
                 self._results.popitem(last=False)
 

@@ -203,7 +203,7 @@ def check_caught_up(node: NodeService) -> None:
 async def until_applied(node: NodeService, index: int) -> None:
     """Wait until this node has applied a committed entry. Raise OutcomeUnknown if it cannot, in at most the time of a read."""
     try:
-        await node._when_applied(index)
+        await node.when_applied(index)
     except HraftError as error:
         raise OutcomeUnknown(f"committed as entry {index}, but not applied on this node yet: {error}") from None
 

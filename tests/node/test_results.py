@@ -15,6 +15,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraft import limits
 from hraft.errors import OutcomeUnknown
 from hraft.node import results
+from hraft.node.proposals import Applied
 from hraft.node.results import OwnResults
 from hraft.peers.interface import ForwardedResult, ForwardProposal
 from hraft.raft.codec import new_entry
@@ -180,3 +181,19 @@ class OwnResultsTests(SynchronousTestCase):
         for index in range(1, 10):
             self.apply(index)
         self.assertEqual(3, len(self.results))
+
+
+def test_a_kept_result_does_not_change_with_the_state_machine():
+    own, items = OwnResults(), [0]
+    own.expect(b"1", 0)
+    own.applied(new_entry(1, 1, EntryKind.COMMAND, b"1"), (1, {"items": items}))
+    items.append(1)
+    assert (1, {"items": [0]}) == own.take(1)
+
+
+def test_only_the_first_results_are_encoded_for_the_warning():
+    encoded = []
+    codec = results.ResultCodec(lambda result: encoded.append(result) or msgspec.json.encode(result), msgspec.json.decode, None)
+    for index in range(10):
+        codec.check(Applied(index, "x" * (results.CHECKED_BYTES // 2)))
+    assert 2 == len(encoded)

@@ -157,7 +157,7 @@ class FakeNode:
     def confirm_read(self, level: ReadLevel = ReadLevel.LINEARIZABLE) -> Deferred[Any]:
         return self.ask("confirm_read", level)
 
-    def _when_applied(self, index: int) -> Deferred[int]:
+    def when_applied(self, index: int) -> Deferred[int]:
         return self.confirm_read()
 
     def backup(self) -> Backup:
