@@ -187,7 +187,7 @@ def _issue(
     # Only the highest authority is trusted, because OpenSSL ignores the constraints of those above a trusted one.
     roots = tuple(crypto.X509.from_cryptography(each) for each in authority.chain if each.subject == issuers[-1].subject)
     usages = [usage for usage in (SERVER, CLIENT) if is_for(certificate, usage)]
-    if old_issuer == signer.subject:  # The old certificate was not valid for other uses either.
+    if old_issuer in (None, signer.subject):  # Only a change of the authority could take a use away from a certificate.
         usages = [usage for usage in usages if is_for(signer, usage)] or usages
     for usage in usages or (SERVER, CLIENT):
         if objection := objection_in_handshake(CertificateAndKey(tuple(chain), key, roots), usage, begins_at):
@@ -346,6 +346,10 @@ def authority(session: Session, directory: str, days: int) -> None:
 def node(session: Session, directory: str, name: str, hosts: tuple[str, ...], days: int) -> None:
     """Create a certificate for a node. DIR/NAME.pem and DIR/NAME-key.pem are for its HTTP port and its Raft port."""
     _told(session, sign_node(directory, name, hosts, days))
+    where = _paths(Path(directory), AUTHORITY)[0]
+    signer = read_certificates(str(where), str(where))[0]
+    if not all(is_for(signer, usage) for usage in (SERVER, CLIENT)):
+        complain(f"hraft: warning: {where} does not allow both serverAuth and clientAuth, so this does not work for Raft ports")
 
 
 @certs.command()

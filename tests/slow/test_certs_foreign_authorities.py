@@ -138,7 +138,6 @@ UNUSABLE = {
     "not an authority": (root("basicConstraints=CA:FALSE"), "not an authority"),
     "may not sign": (root(CA, "keyUsage=digitalSignature"), "keyCertSign"),
     "other purpose": (root(CA, "extendedKeyUsage=codeSigning"), "extended key usage"),
-    "only for servers": (root(CA, "extendedKeyUsage=serverAuth"), "extended key usage"),
     "unknown critical extension": (root(CA, "1.2.3.4=critical,DER:0500"), "critical extension"),
     "short key": (root(CA, key="rsa:512"), "too short"),
     "RSA-PSS with a mask of SHA-1": (root(CA, key=f"{PSS} -pkeyopt rsa_pss_keygen_mgf1_md:sha1", options="-sha384"), "sha1"),
@@ -177,6 +176,15 @@ def test_an_authority_for_one_use_renews_its_own_certificates(tmp_path, usage, p
     make(tmp_path, "n", HOST, by="ca")
     certs(tmp_path, "renew", "n")
     verify(tmp_path, "n", purpose)
+
+
+def test_an_authority_for_servers_signs_for_an_http_port_but_takes_no_use_away(tmp_path):
+    make(tmp_path, "ca", CA, "extendedKeyUsage=serverAuth")
+    assert "does not work for Raft ports" in certs(tmp_path, "node", "new", "--host", "localhost")
+    verify(tmp_path, "new", "sslserver")
+    make(tmp_path, "n", HOST)
+    assert "extended key usage" in refusal(tmp_path, "renew", "n")
+    assert "extended key usage" in refusal(tmp_path, "client", "ada")
 
 
 def test_a_certificate_without_a_subject_passes_the_strict_check(tmp_path):
