@@ -191,7 +191,7 @@ def _last_index(log: Recovered) -> int:
 def check_damaged_copies(disk: SimulatedDisk, cluster_id: str, random: Random) -> None:
     """Flip bits and remove or empty files in copies of a disk. A start must refuse each copy, or find what it finds otherwise.
 
-    The last batch of the log is not damaged, because that looks like a save that a crash interrupted. Raises Violation.
+    The last batch of the log is not damaged, because that can look like a save that a crash interrupted. Raises Violation.
     """
     intact = _start(disk.after_crash(_lose_nothing), cluster_id)
     for _ in range(_DAMAGES_COUNT):

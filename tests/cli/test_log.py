@@ -92,7 +92,8 @@ def test_verify_names_the_place(made: Made) -> None:
 def test_verify_of_a_torn_tail(made: Made) -> None:
     """That is no damage: a start mends it, and no node is to be replaced for it."""
     path = made.segments()[-1]
-    os.truncate(path, os.path.getsize(path) - 3)
+    with open(path, "ab") as file:
+        file.write(b'{"batch":21,"te')
     result = run("log", "verify", made.path)
     assert (0, True) == (result.exit_code, result.stdout.startswith(f"harmless: {path}, byte "))
 

@@ -60,7 +60,8 @@ class DamagedCopiesTests(TestCase):
 
     def test_damage_treated_as_an_incomplete_save_is_detected(self) -> None:
         """If damage is treated as a torn tail, acknowledged entries are lost."""
-        with patch("hraft.storage.log.find_other_header", return_value=None):
+        without_note = patch("hraft.storage.storage.missing_end", return_value="")
+        with patch("hraft.storage.log.find_other_header", return_value=None), without_note:
             self.assertRaisesRegex(Violation, "damaged files are detected", self.check)
 
     def test_unreadable_disk_is_detected(self) -> None:
