@@ -103,6 +103,18 @@ def _check_not_contradicted(state: RaftState, theirs: EntryId, leader_commit: in
         raise BadMessage(f"the leader has committed another entry {state.contradicted_index} than this node")
 
 
+def _check_same_command(state: RaftState, theirs: Entry) -> None:
+    """Raise BadMessage if this log has another command with the same index and term.
+
+    Members that have lost data can elect a second leader for a term. The consistency check does not notice that (D25).
+    """
+    ours = state.log.entry_at(theirs.index)
+    # Releases may encode the same configuration differently.
+    if ours.kind is not theirs.kind or ours.command != theirs.command:
+        state.contradicted_index = theirs.index
+        raise BadMessage(f"the leader has another entry {theirs.index} of term {theirs.term} than this node")
+
+
 def _append(state: RaftState, entries: tuple[Entry, ...]) -> None:
     """Skip entries that the log has, drop a conflicting suffix, and append the rest.
 
@@ -112,6 +124,7 @@ def _append(state: RaftState, entries: tuple[Entry, ...]) -> None:
     for position, entry in enumerate(entries):
         if entry.index <= log.last_index:
             if log.term_at(entry.index) == entry.term:
+                _check_same_command(state, entry)
                 continue
             if entry.index <= state.commit_index:
                 raise BadMessage(f"entry {entry.index} would replace a committed one")

@@ -185,6 +185,16 @@ class RaftNode:
         if self.state.role is Role.FOLLOWER:
             election.leader_disconnected(self.state)
 
+    def check_read_index(self, read_index: int, commit_index: int) -> None:
+        """(follower) Compare the leader's read index with the commit index that this node had when it asked for that.
+
+        A lower read index shows that the leader lacks committed entries: see `contradicted_index`.
+        """
+        state = self.state
+        if read_index < commit_index and not state.contradicted_index:
+            state.contradicted_index = read_index + 1
+            state.become_follower(state.term, state.leader_id if state.leadership is None else None)
+
     def snapshot_progressed(self, peer: str, snapshot_index: int) -> None:
         """(leader) Record that a snapshot is being sent to `peer`. Repeat this within each election timeout.
 

@@ -82,6 +82,8 @@ class AppendEntriesTests(TestCase):
             (append(5, EntryId(1, 1), command(2, 5), commit=2), 2),
             (InstallSnapshot(5, Snapshot(5, 5, members)), 5),
             (InstallSnapshot(5, Snapshot(20, 2, members)), 6),
+            # A second leader of the same term.
+            (append(5, EntryId(3, 5), command(6, 3), command(7, 3, b"1")), 7),
             # The leader has not committed these, so it may only be deposed.
             (append(5, EntryId(2, 4), command(5, 5), commit=4), 0),
             (heartbeat(5, EntryId(5, 6), commit=5), 0),

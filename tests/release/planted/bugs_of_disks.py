@@ -405,8 +405,8 @@ DIRECTORY = (
         "D25a",
         "a follower does not notice that the leader contradicts it",
         "raft/follower",
-        "state.contradicted_index = index",
-        "pass",
+        "state.contradicted_index = index\n",
+        "pass\n",
         unseen=_LOST,
     ),
     bug(
@@ -426,4 +426,20 @@ DIRECTORY = (
         unseen=_LOST,
     ),
     bug("D25d", "a contradicted node campaigns", "raft/election", "if state.contradicted_index:", "if False:", unseen=_LOST),
+    bug(
+        "D25e",
+        "a second leader of a term can have other commands",
+        "raft/follower",
+        "                _check_same_command(state, entry)\n",
+        "",
+        unseen=_LOST,
+    ),
+    bug(
+        "D25f",
+        "a follower accepts a read index below its commit index",
+        "node/runtime",
+        "            self.node.check_read_index(response.read_index, commit_index)\n",
+        "",
+        unseen=_LOST,
+    ),
 )

@@ -18,8 +18,7 @@ def command(*words):
 
 
 def with_old_value(cluster):
-    # If the leader changed at the wrong moment, two leaders could use the same term, which only the hashes reveal.
-    nodes = cluster.start(3, "--snapshot-entries", "100", "--election-timeout", "2000")
+    nodes = cluster.start(3, "--snapshot-entries", "100")
     for number in range(120):
         cluster.write(f"key{number}", "1")
     cluster.write("x", "old")
