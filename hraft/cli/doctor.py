@@ -339,8 +339,20 @@ def _leader(there: Sequence[Look]) -> Iterator[Finding]:
         )
 
 
+def _apart(there: Sequence[Look]) -> set[str]:
+    """Return the members that run, but take no part in Raft: they have lost entries, or the leader contradicts theirs."""
+    alarms = [alarm for look in there for alarm in look.status.get("alarms") or ()]
+    # The alarm of a comparison has hashes, and its members go on.
+    told = [
+        each for each in alarms if each["kind"] == "data_lost" or (each["kind"] == "state_differs" and not each.get("hashes"))
+    ]
+    return {member for alarm in told for member in alarm["members"]}
+
+
 def _progress(there: Sequence[Look]) -> Iterator[Finding]:
-    furthest_index = max(look.status["commit_index"] for look in there)
+    apart = _apart(there)  # Their alarms have better advice.
+    there = [look for look in there if look.name not in apart]
+    furthest_index = max((look.status["commit_index"] for look in there), default=0)
     for look in there:
         status = look.status
         behind_count, unapplied_count = furthest_index - status["commit_index"], status["commit_index"] - status["applied_index"]
@@ -365,7 +377,8 @@ def _quorum(there: Sequence[Look], view: ClusterView) -> Iterator[Finding]:
     voters = [member for member in view.members if member.is_voter]
     needed_count = len(voters) // 2 + 1
     names = {look.name for look in there}
-    heard = [member for member in voters if member.node_id in names or is_online(member)]
+    apart = _apart(there)
+    heard = [member for member in voters if (member.node_id in names or is_online(member)) and member.node_id not in apart]
     seen = f"{len(heard)} of {len(voters)} voters online"
     spare_count = len(heard) - needed_count
     if spare_count < 0 and any(has_quorum(look.status) for look in there):

@@ -178,8 +178,14 @@ class ClusterTests(TestCase):
 
     def test_alarms_are_reported_once(self) -> None:
         """However many nodes know of one."""
-        alarm = {"kind": "state_differs", "members": ["n3"], "detail": "at 7", "advice": "replace it"}
+        alarm = {"kind": "state_differs", "members": ["n3"], "detail": "at 7", "advice": "replace it", "hashes": {"n3": "a"}}
         self.assertEqual([(Level.PROBLEM, "alarm", "n3")], self.found(*(look(name, alarms=[alarm]) for name in NAMES)))
+
+    def test_a_member_that_takes_no_part_does_not_count_for_the_quorum(self) -> None:
+        for kind in ("state_differs", "data_lost"):
+            alarms = [{"kind": kind, "members": ["n3"], "detail": "d", "advice": "a"}]
+            found = self.found(look("n1", alarms=alarms), look("n2"), look("n3", age_ms=None))
+            self.assertEqual({(Level.PROBLEM, "alarm", "n3"), (Level.WARNING, "quorum", "all")}, set(found))
 
 
 class MachineTests(TestCase):
