@@ -20,6 +20,8 @@ from hraft.errors import StorageFailed, StorageFull
 from hraft.metrics import DiskCounters
 from hraft.operating_system import IS_POSIX, fsync
 
+LOST_WHILE_RUNNING = "was deleted, moved or replaced while the node was running"
+
 
 class File(Protocol):
     """An open file that is read and written at given byte offsets."""
@@ -379,7 +381,7 @@ class FailStop:
             self._reason = str(error)
         elif isinstance(error, FileNotFoundError):
             self._reason = (
-                f"{error.filename} was deleted, moved or replaced while the node was running. "
+                f"{error.filename} {LOST_WHILE_RUNNING}. "
                 f"Run `hraft log verify {shlex.quote(self._directory)}` before you start the node again"
             )
             if last_index := self._last_index():

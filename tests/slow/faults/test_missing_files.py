@@ -306,6 +306,7 @@ def test_a_running_node_stops_or_keeps_everything(kind, tmp_path, writes_count):
             assert start_after(path, name, promised), "the node goes on, but cannot start again"
             return
         check_message(node.halted[0], path, name)
+        assert node.service.is_refused != path.exists()
         if path.exists():
             start_after(path, name, promised)
 
@@ -313,6 +314,15 @@ def test_a_running_node_stops_or_keeps_everything(kind, tmp_path, writes_count):
     for number, (name, fault, harm) in enumerate(faults(kind.path, kind.copies)):
         collect(failures, f"{fault} {name}", check, shutil.copytree(kind.path, tmp_path / str(number)), name, harm)
     assert not failures, "\n".join(failures)
+
+
+def test_an_idle_node_stops_before_it_writes_into_a_segment_that_an_equal_copy_has_replaced(tmp_path):
+    path = tmp_path / "node"
+    node = Node(path).run(1).write(1).run(1)
+    [segment] = path.glob("log/*.jsonl")
+    put_back(Path(shutil.copy(segment, tmp_path)), segment)
+    node.run(STOP_SECONDS).kill()
+    check_message(node.halted[0], path, f"log/{segment.name}")
 
 
 def test_a_node_goes_on_when_the_process_cannot_open_more_files(tmp_path, monkeypatch):
