@@ -106,12 +106,6 @@ class Contents:
         """The newest valid snapshot."""
         return self.snapshot_at(None)
 
-    @property
-    def application_snapshot(self) -> Snapshot | None:
-        """The newest valid snapshot, if it is that of an application with its own state machine."""
-        newest = self.newest
-        return None if newest is None or has_store(_path_of(self, newest)) else newest
-
     def snapshot_at(self, index: int | None) -> Snapshot | None:
         """Return the newest valid snapshot at or below `index`, or of all if it is None."""
         sound = [found.snapshot for found in self.snapshots if found.snapshot is not None]
@@ -130,12 +124,13 @@ class Contents:
 def read_contents(path: str, identity: Identity | None = None) -> Contents:
     """Read and verify all files. If an `identity` is given, node.json is not needed.
 
-    Raises DirectoryUnusable if this is not a data directory, LogCorrupted if the file names are inconsistent, and FormatUnknown.
+    Raises DirectoryUnusable if this is not a data directory, LogCorrupted if node.json is missing or damaged or the file names
+    are inconsistent, and FormatUnknown.
     """
     files = ReadOnlyFileSystem()
     identity = identity or read_identity(files, path)
     if identity is None and has_data(path):
-        raise DirectoryUnusable(missing_identity(path))
+        raise LogCorrupted(missing_identity(path))
     if identity is None:
         raise DirectoryUnusable(
             f"{path} is not the data directory of a node: node.json is missing; pass the path that the node was started with"
@@ -294,6 +289,23 @@ def lines_of(contents: Contents, snapshot: Snapshot) -> Iterator[Iterator[bytes]
         yield read_lines(file.read, layout, file.path)
 
 
+def is_of_an_application(contents: Contents) -> bool:
+    """Whether a directory has the data of an application with its own state machine, and not that of the key-value store."""
+    if contents.newest is not None:
+        return not has_store(_path_of(contents, contents.newest))
+    # Without a snapshot, only the commands show that.
+    supported = [_is_supported(entry) for entry in contents.entries_after(None) if entry.kind is EntryKind.COMMAND]
+    return supported.count(False) > supported.count(True)
+
+
+def _is_supported(entry: Entry) -> bool:
+    try:
+        decode_command(entry.command)
+    except BadCommand:
+        return False
+    return True
+
+
 def has_store(path: str) -> bool:
     """Whether a snapshot or backup is one of the key-value store, and not of an application with its own state machine."""
     with _opened(path) as (file, layout):
@@ -413,21 +425,13 @@ def _of_commands(contents: Contents) -> list[Diagnosis]:
     """Find the first command after the newest snapshot that stops a node of the key-value store."""
     newest = contents.newest
     level = newest.configuration.feature_level if newest else 0
-    supported_count, stopping = 0, []
+    stopping = []
     for entry in contents.entries_after(newest):
         if entry.configuration is not None:
             level = entry.configuration.feature_level
-        if entry.kind is EntryKind.COMMAND:
-            try:
-                decode_command(entry.command)
-                supported_count += 1
-            except BadCommand:
-                stopping += [entry] if level else []  # At level 0, nodes skip it.
-    if not stopping:
-        return []
-    # Without a snapshot, only the commands show whether an application with its own state machine has written this log.
-    is_store = has_store(_path_of(contents, newest)) if newest else supported_count >= len(stopping)
-    if not is_store:
+        if level and entry.kind is EntryKind.COMMAND and not _is_supported(entry):  # At level 0, nodes skip it.
+            stopping.append(entry)
+    if not stopping or is_of_an_application(contents):
         return []
     advice = (
         "if a later version of hraft wrote it, use that version; otherwise it stops every member, and "

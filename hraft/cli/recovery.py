@@ -15,6 +15,7 @@ from hraft.cli.data_directory import (
     State,
     guess_cluster_id,
     held,
+    is_of_an_application,
     lines_of,
     read_contents,
     read_store,
@@ -25,7 +26,8 @@ from hraft.errors import DirectoryUnusable, FormatUnknown, LogCorrupted
 from hraft.kv.store import KeyValueStore
 from hraft.net.addresses import parse_advertised
 from hraft.raft.codec import new_entry
-from hraft.raft.types import EntryId, EntryKind, HardState, Save, Snapshot
+from hraft.raft.node import bootstrap_save
+from hraft.raft.types import Entry, EntryId, EntryKind, HardState, Save, Snapshot
 from hraft.storage.directory import FORMATS, Identity, has_data, is_empty, make_directories, read_identity, write_identity
 from hraft.storage.files import LocalFileSystem
 from hraft.storage.storage import INDEX_NANOSECONDS, Storage, begin_cluster
@@ -83,19 +85,25 @@ def create_cluster(
     return identity
 
 
-def _copy_application(directory: str, contents: Contents, snapshot: Snapshot, raft_address: str) -> Identity:
+def _copy_application(directory: str, contents: Contents, raft_address: str) -> Identity:
     """Create a new cluster with the snapshot and the later commands of an application, which only that can apply."""
-    old, files = contents.identity, LocalFileSystem()
+    old, snapshot, files = contents.identity, contents.newest, LocalFileSystem()
     # The old configurations would bring the old members back.
-    entries = tuple(
+    entries = [
         entry if entry.kind is EntryKind.COMMAND else new_entry(entry.index, entry.term, EntryKind.NOOP)
         for entry in contents.entries_after(snapshot)
-    )
-    with _new_cluster(directory, old.cluster_id, old.node_id) as (path, identity), lines_of(contents, snapshot) as lines:
-        begin_cluster(files, path, identity.cluster_id, snapshot.index, {old.node_id: raft_address}, lines, snapshot.term)
+    ]
+    with _new_cluster(directory, old.cluster_id, old.node_id) as (path, identity):
+        if snapshot is None:
+            entries[:1] = bootstrap_save(old.node_id, raft_address).entries
+        else:
+            with lines_of(contents, snapshot) as lines:
+                voters = {old.node_id: raft_address}
+                begin_cluster(files, path, identity.cluster_id, snapshot.index, voters, lines, snapshot.term)
         with closing(Storage(files, path, identity.cluster_id)) as storage:
             storage.recover()
-            storage.save(Save(0, HardState(entries[-1].term if entries else snapshot.term), None, entries))
+            if entries:
+                storage.save(Save(0, HardState(entries[-1].term), None, tuple(entries)))
     return identity
 
 
@@ -141,6 +149,8 @@ class Recovery:
     contents: Contents
     state: State
     raft_address: str
+    #: Whether the data is that of an application with its own state machine. Then the store of `state` is empty.
+    is_application: bool
 
     def sentences(self) -> tuple[str, ...]:
         """Describe the consequences to the operator, who must confirm them."""
@@ -152,7 +162,7 @@ class Recovery:
         missing = "; the log entries after a gap are ignored" if contents.gap else ""
         missing += f"; later entries are lost, because {contents.lost_end}" if contents.lost_end else ""
         keys = f"{state.store.count()} keys, revision {state.store.revision}"
-        if contents.application_snapshot is not None:
+        if self.is_application:
             keys = "with the state machine of an application"
         has = f"up to entry {state.last.index} of term {state.last.term}, {keys}"
         return (
@@ -169,8 +179,8 @@ class Recovery:
     def carry_out(self, directory: str) -> Identity:
         """Create the new cluster in a new directory."""
         state, old = self.state, self.contents.identity
-        if (snapshot := self.contents.application_snapshot) is not None:
-            return _copy_application(directory, self.contents, snapshot, self.raft_address)
+        if self.is_application:
+            return _copy_application(directory, self.contents, self.raft_address)
         return create_cluster(directory, state.store, state.last, old.cluster_id, old.node_id, self.raft_address)
 
 
@@ -178,8 +188,8 @@ def planned_recovery(path: str, raft_address: str | None, skips_unsupported: boo
     """Plan the recovery of a directory. Raises DirectoryUnusable, FormatUnknown, LogCorrupted, Compacted or BadAddress."""
     is_known = _has_identity(path)
     contents = read_contents(path, None if is_known else Identity(guess_cluster_id(path) or uuid4().hex, ""))
-    snapshot = contents.application_snapshot
-    state = state_at(contents) if snapshot is None else _without_store(contents, snapshot)
+    is_copied = is_of_an_application(contents) and not skips_unsupported
+    state = _without_store(contents) if is_copied else state_at(contents)
     if not is_known:
         contents = replace(contents, identity=Identity(contents.identity.cluster_id, _own_id(path, state, raft_address)))
     if state.skipped and not skips_unsupported:
@@ -192,14 +202,15 @@ def planned_recovery(path: str, raft_address: str | None, skips_unsupported: boo
     address = raft_address or state.configuration.members.get(node_id)
     if address is None:
         raise DirectoryUnusable(f"{path}: {node_id} was not a member at entry {state.last.index}; pass its address with --raddr")
-    return Recovery(contents, state, str(parse_advertised(address)))
+    return Recovery(contents, state, str(parse_advertised(address)), is_copied)
 
 
-def _without_store(contents: Contents, snapshot: Snapshot) -> State:
+def _without_store(contents: Contents) -> State:
     """Return the last entry and the members of an application, with an empty store."""
-    entries = contents.entries_after(snapshot)
-    configurations = [snapshot.configuration, *(entry.configuration for entry in entries if entry.configuration is not None)]
-    return State(KeyValueStore(), entries[-1].id if entries else snapshot.id, configurations[-1], (), ())
+    snapshot = contents.newest
+    history: list[Snapshot | Entry] = [*filter(None, [snapshot]), *contents.entries_after(snapshot)]
+    configurations = [each.configuration for each in history if each.configuration is not None]
+    return State(KeyValueStore(), history[-1].id, configurations[-1], (), ())
 
 
 def _has_identity(path: str) -> bool:

@@ -201,9 +201,18 @@ def test_recover_copies_the_snapshot_and_the_commands_of_an_application(tmp_path
     assert "state of an application" in run("restore", made.snapshots()[0], str(tmp_path / "restored")).stderr
 
 
+def test_recover_copies_the_log_of_an_application_without_a_snapshot(tmp_path: Path) -> None:
+    made, new = Made(tmp_path / "node", last=1), str(tmp_path / "new")
+    made.add(b'{"for":"ada"}')
+    assert 0 == run("recover", made.path, new).exit_code
+    first, second = read_contents(new).log.entries
+    assert ({"n1": "h1:1"}, b'{"for":"ada"}') == (first.configuration.voters, second.command)
+
+
 def test_recover_needs_the_address_of_a_member_without_node_json(tmp_path: Path) -> None:
     made, new = Made(tmp_path / "node"), str(tmp_path / "new")
     Path(made.path, "node.json").unlink()
+    assert 1 == run("log", "verify", made.path).exit_code
     assert "--raddr: h1:1 for n1, h2:2 for n2" in run("recover", made.path, new).stderr
     assert 0 == run("recover", made.path, new, "--raddr", "h2:2").exit_code
     assert ({"n2": "h2:2"}, store_of(20).range()) == (started(new).configuration.voters, started(new).store.range())
