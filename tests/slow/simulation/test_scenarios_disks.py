@@ -139,12 +139,14 @@ class FailingDiskTests(Case):
             self.assertEqual(has_yet_to_fail, failing.starts_count == lives_count, "it stopped if and only if its disk failed")
 
     def test_armed_disk_fault_survives_a_crash(self) -> None:
-        """An armed disk fault survives a crash, and stops the node once after its restart."""
+        """An armed disk fault survives a crash, and ends the next start, which syncs the log."""
         cluster = self.cluster()
         failing = self.arm(cluster)
         cluster.crash(failing.node_id)
         cluster.restart(failing.node_id)
+        self.assertFalse(failing.is_up)
         lives_count = failing.starts_count
+        cluster.restart(failing.node_id)
         for number in range(60):
             cluster.propose(put(f"k{number}", "v"))
         cluster.settle()
