@@ -289,21 +289,9 @@ def lines_of(contents: Contents, snapshot: Snapshot) -> Iterator[Iterator[bytes]
         yield read_lines(file.read, layout, file.path)
 
 
-def is_of_an_application(contents: Contents) -> bool:
-    """Whether a directory has the data of an application with its own state machine, and not that of the key-value store."""
-    if contents.newest is not None:
-        return not has_store(_path_of(contents, contents.newest))
-    # Without a snapshot, only the commands show that.
-    supported = [_is_supported(entry) for entry in contents.entries_after(None) if entry.kind is EntryKind.COMMAND]
-    return supported.count(False) > supported.count(True)
-
-
-def _is_supported(entry: Entry) -> bool:
-    try:
-        decode_command(entry.command)
-    except BadCommand:
-        return False
-    return True
+def is_of_an_application(contents: Contents) -> bool | None:
+    """Whether a directory has the data of an application with its own state machine. None if no snapshot shows that."""
+    return None if contents.newest is None else not has_store(_path_of(contents, contents.newest))
 
 
 def has_store(path: str) -> bool:
@@ -425,13 +413,21 @@ def _of_commands(contents: Contents) -> list[Diagnosis]:
     """Find the first command after the newest snapshot that stops a node of the key-value store."""
     newest = contents.newest
     level = newest.configuration.feature_level if newest else 0
-    stopping = []
+    supported_count, stopping = 0, []
     for entry in contents.entries_after(newest):
         if entry.configuration is not None:
             level = entry.configuration.feature_level
-        if level and entry.kind is EntryKind.COMMAND and not _is_supported(entry):  # At level 0, nodes skip it.
-            stopping.append(entry)
-    if not stopping or is_of_an_application(contents):
+        if entry.kind is EntryKind.COMMAND:
+            try:
+                decode_command(entry.command)
+                supported_count += 1
+            except BadCommand:
+                stopping += [entry] if level else []  # At level 0, nodes skip it.
+    if not stopping:
+        return []
+    # Without a snapshot, only the commands show whether an application with its own state machine has written this log.
+    is_store = has_store(_path_of(contents, newest)) if newest else supported_count >= len(stopping)
+    if not is_store:
         return []
     advice = (
         "if a later version of hraft wrote it, use that version; otherwise it stops every member, and "

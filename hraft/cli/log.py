@@ -326,16 +326,19 @@ def restore(session: Session, file: str, directory: str, node_id: str | None, ra
 @click.argument("new_directory", required=False)
 @click.option("--raddr", callback=_address, help="Raft address of this node for the other nodes.  [default: unchanged]")
 @click.option("--skip-unsupported", is_flag=True, help="Leave out commands in the log that this version cannot apply.")
+@click.option("--application", is_flag=True, help="The node has its own state machine: copy its commands unchanged.")
 @pass_session
 @offline
-def recover(session: Session, directory: str, new_directory: str | None, raddr: str | None, skip_unsupported: bool) -> None:
+def recover(
+    session: Session, directory: str, new_directory: str | None, raddr: str | None, skip_unsupported: bool, application: bool
+) -> None:
     """Create a new cluster after a permanent loss of the majority, from the data of a remaining node in DIRECTORY.
 
     The cluster is created in NEW_DIRECTORY. Without it, only print what DIRECTORY contains and what may be lost. DIRECTORY is
     never changed.
     """
     with held(directory) as path:
-        recovery = planned_recovery(path, raddr, skip_unsupported)
+        recovery = planned_recovery(path, raddr, skip_unsupported, application)
     for sentence in recovery.sentences():
         session.printing.line(sentence)
     if new_directory is not None:

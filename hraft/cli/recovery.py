@@ -184,19 +184,26 @@ class Recovery:
         return create_cluster(directory, state.store, state.last, old.cluster_id, old.node_id, self.raft_address)
 
 
-def planned_recovery(path: str, raft_address: str | None, skips_unsupported: bool = False) -> Recovery:
-    """Plan the recovery of a directory. Raises DirectoryUnusable, FormatUnknown, LogCorrupted, Compacted or BadAddress."""
+def planned_recovery(
+    path: str, raft_address: str | None, skips_unsupported: bool = False, is_application: bool = False
+) -> Recovery:
+    """Plan the recovery of a directory. `is_application` only counts if it has no snapshot.
+
+    Raises DirectoryUnusable, FormatUnknown, LogCorrupted, Compacted or BadAddress.
+    """
     is_known = _has_identity(path)
     contents = read_contents(path, None if is_known else Identity(guess_cluster_id(path) or uuid4().hex, ""))
-    is_copied = is_of_an_application(contents) and not skips_unsupported
+    is_copied = is_of_an_application(contents)
+    if is_copied is None:
+        is_copied = is_application and bool(contents.entries_after(None))
     state = _without_store(contents) if is_copied else state_at(contents)
     if not is_known:
         contents = replace(contents, identity=Identity(contents.identity.cluster_id, _own_id(path, state, raft_address)))
     if state.skipped and not skips_unsupported:
         raise FormatUnknown(
             f"{path}: the log contains {len(state.skipped)} commands that this version does not support, so they would be "
-            "lost; use the later version, or the application with its own state machine, that wrote them. If they are mistakes "
-            f"of a program, pass --skip-unsupported. The first is the {shown_entry(state.skipped[0])}"
+            "lost; use the later version that wrote them. For an application with its own state machine, pass --application. "
+            f"If they are mistakes of a program, pass --skip-unsupported. The first is the {shown_entry(state.skipped[0])}"
         )
     node_id = contents.identity.node_id
     address = raft_address or state.configuration.members.get(node_id)

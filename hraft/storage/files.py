@@ -382,7 +382,7 @@ class FailStop:
         elif isinstance(error, FileNotFoundError):
             self._reason = (
                 f"{error.filename} {LOST_WHILE_RUNNING}. "
-                f"Run `hraft log verify {shlex.quote(self._directory)}` before you start the node again"
+                f"Run `hraft log verify {shlex.quote(self._directory)}`, or with its new path, before you start the node again"
             )
             if last_index := self._last_index():
                 self._reason += f": it must be valid up to entry {last_index}. A copy that ends earlier lacks acknowledged writes"

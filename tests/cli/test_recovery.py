@@ -204,7 +204,8 @@ def test_recover_copies_the_snapshot_and_the_commands_of_an_application(tmp_path
 def test_recover_copies_the_log_of_an_application_without_a_snapshot(tmp_path: Path) -> None:
     made, new = Made(tmp_path / "node", last=1), str(tmp_path / "new")
     made.add(b'{"for":"ada"}')
-    assert 0 == run("recover", made.path, new).exit_code
+    assert "pass --application" in run("recover", made.path, new).stderr
+    assert 0 == run("recover", "--application", made.path, new).exit_code
     first, second = read_contents(new).log.entries
     assert ({"n1": "h1:1"}, b'{"for":"ada"}') == (first.configuration.voters, second.command)
 
