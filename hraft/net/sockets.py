@@ -8,6 +8,7 @@ from __future__ import annotations
 import errno
 import os
 import socket
+import sys
 from contextlib import suppress
 from typing import Any, cast
 
@@ -29,6 +30,8 @@ BACKLOG_CONNECTIONS_COUNT = 511
 ACCEPTED_CONNECTIONS_COUNT = 32
 #: Data that the kernel takes for a connection before it can send it: see `limit_unsent`.
 UNSENT_BYTES = 128 * 1024
+#: A Python that was built with old headers, such as that of conda-forge, lacks the name although Linux has the option.
+_TCP_NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else None)
 
 #: How long to wait for a TCP connection, unless the caller passes another value.
 CONNECT_TIMEOUT_SECONDS = 30.0
@@ -228,9 +231,9 @@ def limit_unsent(transport: Any) -> None:
     that does not read. Data in transit is not limited. Does nothing if this is not a TCP connection.
     """
     handle = _socket_of(transport)
-    if handle is not None and hasattr(socket, "TCP_NOTSENT_LOWAT"):
+    if handle is not None and _TCP_NOTSENT_LOWAT is not None:
         with suppress(OSError):  # Some sandboxes lack the option.
-            handle.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES)
+            handle.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, UNSENT_BYTES)
 
 
 def lose_after(transport: Any, seconds: float) -> None:

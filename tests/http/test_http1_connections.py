@@ -79,12 +79,12 @@ class SendingTests(SynchronousTestCase):
         self.assertEqual((7, 2), (socket.value().count(b"HTTP/1.1 200 OK"), socket.sent_count))
         connection.connectionLost(Failure(ConnectionDone()))
 
-    @needs("linux", hasattr(sockets, "TCP_NOTSENT_LOWAT"), "this system has no TCP_NOTSENT_LOWAT")
+    @needs("linux", sys.platform == "linux", "TCP_NOTSENT_LOWAT has the number 25 only on Linux")
     def test_the_kernel_takes_little_that_it_cannot_send(self) -> None:
         """Megabytes in its buffer would hide that a slow client reads."""
         connection, socket = Served().site.buildProtocol(None), _Socket()
         connection.makeConnection(socket)
-        self.assertEqual({(sockets.IPPROTO_TCP, sockets.TCP_NOTSENT_LOWAT): UNSENT_BYTES}, socket.options)
+        self.assertEqual({(sockets.IPPROTO_TCP, 25): UNSENT_BYTES}, socket.options)
         connection.connectionLost(Failure(ConnectionDone()))
 
     def test_a_full_socket_is_left_alone(self) -> None:
