@@ -15,9 +15,11 @@ def missing_beginning(path: str, log: FoundLog, covered_index: int, end: LogEnd 
         f"{path}/log begins with entry {log.reaches_index}, but no valid snapshot in {path}/snapshots covers the entries from "
         f"{covered_index + 1} to {log.reaches_index - 1}"
     )
-    first = log.segments[0].name
     if end is not None and int(end.newest_snapshot[:20] or 0) > covered_index:
         return f"{gap}: {path}/snapshots/{end.newest_snapshot} is missing or damaged"
+    if not log.segments:  # The oldest one has no valid batch.
+        return gap
+    first = log.segments[0].name
     if end is not None and "" < end.oldest_segment < first:
         return f"{gap}: {path}/log/{end.oldest_segment} is missing, like all segments before {first}"
     return f"{gap}: a snapshot is missing, or the segment before {first}"

@@ -157,3 +157,12 @@ def test_damage_that_a_snapshot_covers(tmp_path: Path) -> None:
     verified = run("log", "verify", made.path)
     assert (0, True) == (verified.exit_code, verified.stdout.startswith("harmless: ")), verified
     assert "k020\tv1\n" in run("log", "replay", made.path).stdout
+
+
+def test_verify_without_the_snapshot_and_without_a_valid_batch(tmp_path: Path) -> None:
+    made = Made(tmp_path / "node", snapshot_index=12, compact=True)
+    os.remove(made.snapshots()[0])
+    for path in made.segments():
+        os.truncate(path, 0)
+    result = run("log", "verify", made.path)
+    assert (1, True) == (result.exit_code, f"{made.path}/snapshots/" in result.stdout)
