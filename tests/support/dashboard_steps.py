@@ -6,6 +6,13 @@ from tests.support.browser import DashboardTab
 from tests.support.processes import ProcessCluster
 
 EVIL = "<img src=x onerror=document.title='owned'>"
+#: The event `close` comes some time after a dialog has closed. This returns where a quick user then has the focus.
+CLOSE_AND_GO_ON = """() => new Promise((resolve) => {
+    const dialog = document.getElementById('value');
+    dialog.addEventListener('close', () => resolve(document.activeElement.id));
+    dialog.close();
+    document.getElementById('prefix').focus();
+})"""
 
 
 def stored(cluster: ProcessCluster, key: str) -> str | None:
@@ -62,8 +69,11 @@ def try_keys(cluster: ProcessCluster, looker: DashboardTab) -> None:
     assert page.is_disabled("#value-save")
     looker.picture("bytes", whole=False)
     page.keyboard.press("Escape")
-    # The browser then returns the focus to the key; Enter would open it again.
     page.wait_for_selector("#value", state="hidden")
+    # The focus has returned to the key, so Enter opens it again.
+    page.keyboard.press("Enter")
+    page.wait_for_selector("#value-bytes:visible")
+    assert "prefix" == page.evaluate(CLOSE_AND_GO_ON)
     page.fill("#prefix", "")
     page.press("#prefix", "Enter")
 

@@ -20,12 +20,10 @@ export class Values {
     byId('value-overwrite').addEventListener('click', () => this.overwrite());
     byId('value-reload').addEventListener('click', () => this.show(this.current));
     byId('value-text').addEventListener('input', () => (byId('value-save').disabled = false));
-    this.dialog.addEventListener('close', () => this.back?.isConnected && this.back.focus());
   }
 
   // Without a record: a new key below the name `prefix`. `level` is a parameter for the consistency of the read.
   async open(record, prefix, level) {
-    this.back = document.activeElement;
     this.name = record && (record.key_base64 === undefined ? { key: record.key } : { key_base64: record.key_base64 });
     this.show(null);
     // The input field drops newlines, so a folder that it cannot contain is shown before it.
