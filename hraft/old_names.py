@@ -1,4 +1,4 @@
-"""The names of the previews. They work, with a DeprecationWarning that has the name of today.
+"""The names of earlier releases. They work, with a DeprecationWarning that has the name of today.
 
 Modules and their names are found by `find_spec` and `find_name`. For attributes, arguments and methods, the classes of today use
 `OldName`, `old_arguments` and `lost`.
@@ -17,10 +17,22 @@ from typing import Any, TypeVar, cast
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-#: Modules that exist no more. Their public names are imported from `hraft`.
-_MODULES = ("assembly", "client.blocking", "client.retry", "credentials", "interfaces", "options", "settings")
-#: The modules that have the names of `hraft.client.retry`.
-_RETRY_MODULES = ("urls", "messages", "clusters", "timeouts", "endpoints", "outcomes", "caller")
+_ROUTING = ("urls", "clusters", "timeouts", "endpoints", "outcomes", "caller")
+#: Modules that exist no more, which programs import or pickles name. Their names are in `hraft`, or in the modules beside them.
+_MODULES: dict[str, tuple[str, ...]] = {
+    "assembly": (),
+    "client.blocking": (),
+    "client.leases": (),
+    "client.locks": (),
+    "client.messages": ("client.wire.messages",),
+    "client.mirror": (),
+    "client.retry": ("client.wire.messages", *(f"client.routing.{name}" for name in _ROUTING)),
+    "credentials": (),
+    "interfaces": (),
+    "options": (),
+    "settings": (),
+    "simulation.network": ("simulation.machine.network",),
+}
 #: Names that have changed, and where they are.
 _NAMES = {
     "Asked": "hraft.testing.PendingResult",
@@ -31,7 +43,7 @@ _NAMES = {
     "PromiseBroken": "hraft.testing.SafetyViolation",
 }
 #: What to use instead of a name that is private.
-_ADVICE = {"Options": "hraft.parse_options"}
+_ADVICE = {"Faults": "hraft.testing.Faults", "Options": "hraft.parse_options"}
 
 
 def _warn(old: str, advice: str) -> None:
@@ -68,8 +80,8 @@ class _Loader:
 def find_name(module: str, name: str) -> Any:
     """Return what an old module had under this name. Raises AttributeError."""
     moved = _NAMES.get(name)
-    if module == "hraft.client.retry" and not name.startswith("_"):
-        places = (f"hraft.client.{each}" for each in _RETRY_MODULES)
+    if moved is None and not name.startswith("_"):
+        places = (f"hraft.{each}" for each in _MODULES.get(module.removeprefix("hraft."), ()))
         moved = next((f"{place}.{name}" for place in places if hasattr(import_module(place), name)), None)
     place, _, today = (moved or f"hraft.{name}").rpartition(".")
     if moved is None and name not in import_module("hraft").__all__:

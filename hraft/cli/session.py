@@ -12,6 +12,7 @@ import signal
 import sys
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
+from functools import wraps
 from threading import Event, Thread
 from typing import Any, NoReturn, TypeAlias
 
@@ -19,12 +20,13 @@ import click
 
 from hraft import errors, limits
 from hraft.cli.printing import BROKEN_PIPE, Printing, complain, discard
-from hraft.client.blocking_driver import BlockingDriver, run
-from hraft.client.caller import Caller
 from hraft.client.client import Client
 from hraft.client.credentials import Credentials, read_credentials
+from hraft.client.drivers.blocking import BlockingDriver, run
+from hraft.client.drivers.tls import TlsFiles
 from hraft.client.errors import (
     BadResponse,
+    ClientError,
     Compacted,
     ConditionFailed,
     Forbidden,
@@ -37,8 +39,10 @@ from hraft.client.errors import (
     Refused,
     Unavailable,
 )
-from hraft.client.tls import TlsFiles
-from hraft.errors import BadUserFile, printable
+from hraft.client.results import ClusterView
+from hraft.client.routing.caller import Caller
+from hraft.client.routing.urls import parse_endpoint
+from hraft.errors import BadUserFile, HraftError, printable
 
 # --- credentials ------------------------------------------------------------------------------------
 #
@@ -273,3 +277,43 @@ def terminating_signals() -> list[int]:
 
 
 pass_session = click.make_pass_decorator(Session)
+
+
+# --- for several subcommands ------------------------------------------------------------------------
+
+
+def bytes_of(text: str) -> bytes:
+    """Return the bytes of a command line argument, which may be invalid UTF-8."""
+    return text.encode("utf-8", "surrogateescape")
+
+
+def offline(function: Callable[..., None]) -> Callable[..., None]:
+    """Wrap a subcommand, and report an unusable directory as one line on stderr with an exit code."""
+
+    @wraps(function)
+    def guarded(session: Session, *arguments: Any, **options: Any) -> None:
+        try:
+            function(session, *arguments, **options)
+        except BrokenPipeError:
+            session.hang_up()
+        except (HraftError, OSError) as error:
+            session.fail(error)
+
+    return guarded
+
+
+async def is_without_leader(client: Client, session: Session) -> bool:
+    """Return whether one of the endpoints responds, and none of them knows a leader."""
+    views = [view for url in listed_urls(session) if (view := await view_at(client, url)) is not None]
+    return bool(views) and all(view.leader_id is None for view in views)
+
+
+def listed_urls(session: Session) -> list[str]:
+    return [parse_endpoint(text) for text in session.endpoints.split(",") if text.strip()]
+
+
+async def view_at(client: Client, url: str | None) -> ClusterView | None:
+    try:
+        return None if url is None else await client.cluster(url)
+    except ClientError:
+        return None

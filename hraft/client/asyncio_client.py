@@ -16,8 +16,8 @@ import aiohttp
 from yarl import URL
 
 from hraft.client.client import Client, ClientOptions
-from hraft.client.disk import RealDisk
-from hraft.client.driver import (
+from hraft.client.drivers.disk import RealDisk
+from hraft.client.drivers.interface import (
     CLOSED_BY_NODE,
     CONNECT_TIMEOUT,
     CONNECT_TIMEOUT_SECONDS,
@@ -34,7 +34,7 @@ from hraft.client.driver import (
     reason_of,
     response_timeout,
 )
-from hraft.client.tls import TlsFiles
+from hraft.client.drivers.tls import TlsFiles
 
 # Before Python 3.12, asyncio.wait_for loses a cancellation that arrives together with the result.
 if sys.version_info >= (3, 11):
@@ -288,7 +288,7 @@ async def _send_once(request: aiohttp.ClientRequest, handler: aiohttp.ClientHand
 
 
 class _ResponseStream:
-    """See `hraft.client.driver.ResponseStream`."""
+    """See `hraft.client.drivers.interface.ResponseStream`."""
 
     def __init__(self, response: aiohttp.ClientResponse, loop: asyncio.AbstractEventLoop, reading: set[_ResponseStream]) -> None:
         self._response = response
@@ -320,7 +320,7 @@ class _ResponseStream:
 
 
 class _Latch:
-    """See `hraft.client.driver.Latch`. Several event loops can wait for one."""
+    """See `hraft.client.drivers.interface.Latch`. Several event loops can wait for one."""
 
     def __init__(self) -> None:
         self._is_set = False

@@ -12,10 +12,33 @@ import msgspec
 from msgspec.structs import replace
 
 from hraft import limits
-from hraft.client import encoding
-from hraft.client.caller import Caller
-from hraft.client.driver import Latch
-from hraft.client.encoding import (
+from hraft.client.drivers.interface import Latch
+from hraft.client.errors import (
+    ClientError,
+    ConditionFailed,
+    KeyNotFound,
+    LeaseNotFound,
+    Refused,
+    Unavailable,
+)
+from hraft.client.results import (
+    DeleteResult,
+    GetDone,
+    KeyValue,
+    LeaseListed,
+    LeaseTimes,
+    Page,
+    PutResult,
+    TxnResult,
+)
+from hraft.client.routing.caller import Caller
+from hraft.client.routing.outcomes import decode_write
+from hraft.client.routing.sessions import Sessions
+from hraft.client.routing.timeouts import CLIENT_FIRST_ATTEMPT_SECONDS
+from hraft.client.transactions import Compare, Comparison, Get, Operation, Put, Ttl, to_bytes, to_integer, to_seconds
+from hraft.client.watch import Watch
+from hraft.client.wire import encoding
+from hraft.client.wire.encoding import (
     Pair,
     bounds_query,
     freshness,
@@ -27,30 +50,7 @@ from hraft.client.encoding import (
     range_query,
     transaction_document,
 )
-from hraft.client.errors import (
-    ClientError,
-    ConditionFailed,
-    KeyNotFound,
-    LeaseNotFound,
-    Refused,
-    Unavailable,
-)
-from hraft.client.messages import Request, Response, check_success
-from hraft.client.outcomes import decode_write
-from hraft.client.results import (
-    DeleteResult,
-    GetDone,
-    KeyValue,
-    LeaseListed,
-    LeaseTimes,
-    Page,
-    PutResult,
-    TxnResult,
-)
-from hraft.client.sessions import Sessions
-from hraft.client.timeouts import CLIENT_FIRST_ATTEMPT_SECONDS
-from hraft.client.transactions import Compare, Comparison, Get, Operation, Put, Ttl, to_bytes, to_integer, to_seconds
-from hraft.client.watch import Watch
+from hraft.client.wire.messages import Request, Response, check_success
 from hraft.lock_keys import LockHolder
 from hraft.old_names import old_arguments
 

@@ -3,7 +3,7 @@
     [Compare("a").version == 0]    the key a does not exist
     [Compare("a").value == "1"]    it exists and has this value
 
-`hraft.client.encoding` converts them to JSON.
+`hraft.client.wire.encoding` converts them to JSON.
 """
 
 from __future__ import annotations

@@ -27,8 +27,8 @@ from twisted.web.iweb import IAgent, IAgentEndpointFactory, IBodyProducer, IResp
 from zope.interface import implementer
 
 from hraft.client.client import Client, ClientOptions
-from hraft.client.disk import RealDisk
-from hraft.client.driver import (
+from hraft.client.drivers.disk import RealDisk
+from hraft.client.drivers.interface import (
     CLOSED_BY_NODE,
     CONNECT_TIMEOUT,
     CONNECT_TIMEOUT_SECONDS,
@@ -46,7 +46,7 @@ from hraft.client.driver import (
     monotonic_seconds,
     response_timeout,
 )
-from hraft.client.tls import LABELS, TlsFiles
+from hraft.client.drivers.tls import LABELS, TlsFiles
 from hraft.errors import HandshakeFailed
 from hraft.net.certificates import CertificateFiles
 from hraft.net.sockets import host_endpoint
@@ -287,7 +287,7 @@ def _kind_of(error: BaseException | None) -> type[NoResponse]:
 
 
 def _describe(error: BaseException | None) -> str:
-    """Return the reason in the words of `hraft.client.driver.reason_of`."""
+    """Return the reason in the words of `hraft.client.drivers.interface.reason_of`."""
     causes = [failure.value for failure in getattr(error, "reasons", ())]
     if causes:
         return "; ".join(map(_describe, causes))
@@ -301,7 +301,7 @@ def _describe(error: BaseException | None) -> str:
 
 
 class _ResponseStream(Protocol):
-    """See `hraft.client.driver.ResponseStream`. Flow control keeps the memory for unread data bounded."""
+    """See `hraft.client.drivers.interface.ResponseStream`. Flow control keeps the memory for unread data bounded."""
 
     def __init__(self, clock: IReactorTime, response: IResponse) -> None:
         self._clock = clock
@@ -417,7 +417,7 @@ async def with_timeout(clock: IReactorTime, seconds: float, awaited: Deferred[An
 
 
 class _Latch:
-    """See `hraft.client.driver.Latch`."""
+    """See `hraft.client.drivers.interface.Latch`."""
 
     def __init__(self, clock: IReactorTime) -> None:
         self._clock = clock

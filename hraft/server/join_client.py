@@ -16,8 +16,8 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from hraft.client.caller import Caller
-from hraft.client.messages import Request, problem_document
+from hraft.client.routing.caller import Caller
+from hraft.client.wire.messages import Request, problem_document
 from hraft.errors import ChangeRefused, WrongPeer
 from hraft.limits import JOIN_TIMEOUT_SECONDS
 from hraft.member_names import name_of

@@ -19,17 +19,17 @@ from typing import TextIO
 
 from twisted.logger import globalLogBeginner
 
-from hraft.simulation.checked_world import CheckedWorld
+from hraft.simulation.checks.checked_world import CheckedWorld
+from hraft.simulation.checks.marks import NAMES
 from hraft.simulation.clients import marks as client_marks
 from hraft.simulation.clients import run as client_worlds
 from hraft.simulation.clients.plan import Plan, draw_plan
-from hraft.simulation.faults import HEALTHY_NETWORK, FaultInjector
-from hraft.simulation.final_checks import check_end
-from hraft.simulation.marks import NAMES
+from hraft.simulation.machine.shape import ALL_KINDS, WORLD_SECONDS, Selection
+from hraft.simulation.machine.trace import Violation
+from hraft.simulation.nodes.faults import HEALTHY_NETWORK, FaultInjector
+from hraft.simulation.nodes.final_checks import check_end
+from hraft.simulation.nodes.workload import Workload
 from hraft.simulation.result import WorldResult
-from hraft.simulation.shape import ALL_KINDS, WORLD_SECONDS, Selection
-from hraft.simulation.trace import Violation
-from hraft.simulation.workload import Workload
 
 EXIT_FAILED = 1
 EXIT_USAGE = 64

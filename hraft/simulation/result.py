@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from hraft.simulation.clients.plan import Plan
-from hraft.simulation.shape import Selection, Shape
+from hraft.simulation.machine.shape import Selection, Shape
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,8 +17,8 @@ from hraft.cli import main
 from hraft.cli.printing import Printing
 from hraft.cli.session import Body, Runner, Session
 from hraft.client.errors import Unavailable
-from hraft.client.messages import Request, Response
 from hraft.client.results import Change, KeyValue
+from hraft.client.wire.messages import Request, Response
 
 PAIR = KeyValue(b"a", b"1", 3, 7, 2, None)
 BINARY = KeyValue(b"\xff", b"\x1b[31m\x00", 4, 4, 1, 9)

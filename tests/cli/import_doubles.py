@@ -3,7 +3,7 @@
 import json
 
 from hraft.client.calls import Calls
-from hraft.client.messages import Response
+from hraft.client.wire.messages import Response
 from tests.cli.cli_doubles import run
 from tests.support.users_doubles import EVERYBODY, GuardedSite
 

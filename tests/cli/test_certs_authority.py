@@ -9,7 +9,7 @@ from unittest import TestCase
 import pytest
 from cryptography import x509
 
-from hraft.cli.certs import make_authority, sign_client, sign_node
+from hraft.cli.security.certs import make_authority, sign_client, sign_node
 from hraft.errors import CertificateUnusable
 from hraft.net.certificates import CLIENT, SERVER
 from tests.support import certificates

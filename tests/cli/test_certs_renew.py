@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from hraft.cli.certs import make_authority, sign_client, sign_node
+from hraft.cli.security.certs import make_authority, sign_client, sign_node
 from hraft.net.certificates import CertificateFiles, load
 from tests.cli.cli_doubles import run
 from tests.support import certificates

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from hraft.cli.change_command import ChangeCommand
+from hraft.cli.store.change_command import ChangeCommand
 from hraft.client.results import Change, Event, KeyValue
 from tests.cli.cli_doubles import DoubleClient, run
 

@@ -9,7 +9,7 @@ from unittest.mock import patch
 
 import click
 
-from hraft.cli.bench import bench, requests
+from hraft.cli.operating.bench import bench, requests
 from hraft.client.credentials import Credentials
 from hraft.client.errors import (
     LoginNeeded,

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-import hraft.cli.deploy
-from hraft.cli.kubernetes import MANIFEST, RESTORE_MANIFEST
+import hraft.cli.deployment.deploy
+from hraft.cli.deployment.kubernetes import MANIFEST, RESTORE_MANIFEST
 from tests.cli.cli_doubles import run
 
 
@@ -25,8 +25,10 @@ def install(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     (folder / "bin" / "hraft").touch()
     monkeypatch.setattr(sys, "executable", str(folder / "bin" / "python3"))
     monkeypatch.setattr(sysconfig, "get_path", lambda name: str(folder / "bin"))
-    monkeypatch.setattr(hraft.cli.deploy, "__file__", str(folder / "lib" / "hraft" / "cli" / "deploy.py"))
-    monkeypatch.setattr(hraft.cli.deploy, "_HIDDEN", (str(folder.parent / "home"),))
+    monkeypatch.setattr(
+        hraft.cli.deployment.deploy, "__file__", str(folder / "lib" / "hraft" / "cli" / "deployment" / "deploy.py")
+    )
+    monkeypatch.setattr(hraft.cli.deployment.deploy, "_HIDDEN", (str(folder.parent / "home"),))
     return folder / "bin"
 
 
@@ -49,7 +51,7 @@ def test_an_installation_that_the_unit_cannot_run(fault: str, tmp_path: Path, mo
     if fault == "interpreter":
         (programs / "python3").symlink_to(named / ".pyenv" / "python3")
     elif fault == "source":
-        monkeypatch.setattr(hraft.cli.deploy, "__file__", str(named / "hraft" / "cli" / "deploy.py"))
+        monkeypatch.setattr(hraft.cli.deployment.deploy, "__file__", str(named / "hraft" / "cli" / "deployment" / "deploy.py"))
     elif fault == "no command":
         named = programs / "hraft"
         named.unlink()
@@ -77,4 +79,4 @@ def test_a_directory_that_is_missing(tmp_path: Path) -> None:
 def test_every_file_is_written_by_a_command() -> None:
     """A new file in hraft/deploy/ would not reach anyone otherwise."""
     there = {path.name for path in (Path(hraft.__file__).parent / "deploy").iterdir()}
-    assert there == {*hraft.cli.deploy._UNITS, *hraft.cli.deploy._MONITORING, MANIFEST, RESTORE_MANIFEST}
+    assert there == {*hraft.cli.deployment.deploy._UNITS, *hraft.cli.deployment.deploy._MONITORING, MANIFEST, RESTORE_MANIFEST}

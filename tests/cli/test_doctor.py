@@ -13,7 +13,7 @@ from unittest import TestCase
 import pytest
 from twisted.internet.defer import Deferred
 
-from hraft.cli.doctor import (
+from hraft.cli.operating.doctor import (
     Finding,
     Level,
     Login,
@@ -24,9 +24,9 @@ from hraft.cli.doctor import (
     findings_of_machines,
     look_at_all,
 )
-from hraft.client.messages import Response
 from hraft.client.results import ClusterView
 from hraft.client.twisted_client import TwistedClient
+from hraft.client.wire.messages import Response
 from hraft.storage.directory import DataDirectory
 from tests.cli.cli_doubles import DoubleCaller, run
 from tests.cli.offline_samples import Made

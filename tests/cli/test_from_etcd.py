@@ -9,11 +9,11 @@ from types import SimpleNamespace
 import pytest
 
 from hraft import limits
-from hraft.cli.etcd_source import driver_for, url_of
+from hraft.cli.store.etcd_source import driver_for, url_of
 from hraft.client.calls import Calls
-from hraft.client.driver import INCOMPLETE, ResponseLost
+from hraft.client.drivers.interface import INCOMPLETE, ResponseLost
 from hraft.client.errors import Unavailable
-from hraft.client.messages import Response
+from hraft.client.wire.messages import Response
 from hraft.errors import BadAddress
 from hraft.kv.commands import Delete, GrantLease, Set, SetMany, encode_command
 from tests.cli.cli_doubles import run
@@ -125,7 +125,7 @@ def copy(monkeypatch):
         monkeypatch.delenv(f"ETCDCTL_{name}", raising=False)
 
     def copy(node, etcd, *words):
-        monkeypatch.setattr("hraft.cli.from_etcd.driver_for", lambda *_: etcd)
+        monkeypatch.setattr("hraft.cli.store.from_etcd.driver_for", lambda *_: etcd)
         result, printed = run(node, "import-etcd", "http://old:2379", *words)
         return result.exit_code, printed + result.stderr
 
@@ -303,7 +303,7 @@ def test_the_certificates_of_etcdctl(monkeypatch):
     used = []
     for name in ("CACERT", "CERT", "KEY"):
         monkeypatch.setenv(f"ETCDCTL_{name}", name.lower())
-    monkeypatch.setattr("hraft.cli.from_etcd.driver_for", lambda *arguments: used.extend(arguments) or FakeEtcd(QUEUE))
+    monkeypatch.setattr("hraft.cli.store.from_etcd.driver_for", lambda *arguments: used.extend(arguments) or FakeEtcd(QUEUE))
     run(Node(), "import-etcd", "old:2379")
     assert ["https://old:2379", "cacert", "cert", "key"] == used
 

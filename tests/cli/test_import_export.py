@@ -10,8 +10,8 @@ from io import StringIO
 import pytest
 
 from hraft.cli.printing import Printing
-from hraft.cli.progress import progress
 from hraft.cli.session import Session
+from hraft.cli.store.progress import progress
 from hraft.client.errors import Compacted, OutcomeUnknown, Refused, Unavailable
 from tests.cli.cli_doubles import Terminal, run
 from tests.cli.import_doubles import Node, numbered

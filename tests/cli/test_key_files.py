@@ -13,7 +13,7 @@ from dotenv import dotenv_values
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hraft.cli.key_files.formats import file_of, read_keys
+from hraft.cli.store.key_files.formats import file_of, read_keys
 from tests.releases import FOLDER
 from tests.support.requirements import require
 

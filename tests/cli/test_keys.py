@@ -7,7 +7,7 @@ import json
 from contextlib import redirect_stderr
 from unittest import TestCase
 
-from hraft.cli.keys import read_input
+from hraft.cli.store.keys import read_input
 from hraft.client.results import Change, DeleteResult, Event, PutResult
 from tests.cli.cli_doubles import BINARY, PAIR, DoubleClient, run
 

@@ -10,7 +10,8 @@ from typing import Any, NoReturn
 
 import pytest
 
-from hraft.cli import locks, processes
+from hraft.cli import processes
+from hraft.cli.locking import locks
 from hraft.client.transactions import Fence
 from tests.cli.cli_doubles import run
 

@@ -57,7 +57,7 @@ class InterruptTests(TestCase):
 
     def test_an_interrupt_without_a_reactor(self) -> None:
         """1 would be a "no", as of a log that is damaged."""
-        with patch("hraft.cli.log.held", side_effect=KeyboardInterrupt):
+        with patch("hraft.cli.backup.log.held", side_effect=KeyboardInterrupt):
             result = CliRunner().invoke(main, ["log", "verify", "nowhere"])
         self.assertEqual((130, ""), (result.exit_code, result.output))
 

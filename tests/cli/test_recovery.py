@@ -10,9 +10,9 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
-from hraft.cli import recovery
-from hraft.cli.data_directory import State, read_contents, state_at
-from hraft.cli.recovery import NEW_CLUSTER_GAP_COUNT, create_cluster
+from hraft.cli.backup import recovery
+from hraft.cli.backup.data_directory import State, read_contents, state_at
+from hraft.cli.backup.recovery import NEW_CLUSTER_GAP_COUNT, create_cluster
 from hraft.errors import DirectoryUnusable
 from hraft.http.messages import cluster_name
 from hraft.kv.commands import Once, Set, encode_command

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from hraft.cli.recovery import continue_at_time
+from hraft.cli.backup.recovery import continue_at_time
 from hraft.kv.commands import HIGHEST_RAISED_REVISION, GrantLease, OpenSession, RaiseRevision, Set, encode_command
 from hraft.kv.store import KeyValueStore
 from hraft.storage.storage import INDEX_NANOSECONDS

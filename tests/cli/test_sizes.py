@@ -11,9 +11,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from hraft.client.encoding import query_of
 from hraft.client.errors import Refused
-from hraft.client.messages import Response, check_success
+from hraft.client.wire.encoding import query_of
+from hraft.client.wire.messages import Response, check_success
 from hraft.kv.commands import Put, SetMany, Transaction, encode_command
 from hraft.kv.store import KeyValueStore
 from hraft.kv.users import Rule, User

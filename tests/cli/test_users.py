@@ -17,7 +17,7 @@ from hraft.cli.printing import Printing
 from hraft.cli.session import Session, credentials_of
 from hraft.client.credentials import Credentials, read_credentials
 from hraft.client.errors import LoginNeeded
-from hraft.client.messages import Request, Response
+from hraft.client.wire.messages import Request, Response
 from hraft.errors import BadUserFile
 from hraft.kv.users import Rule, User
 from tests.cli.cli_doubles import run as ask

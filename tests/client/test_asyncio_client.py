@@ -13,8 +13,8 @@ from aiohttp.resolver import DefaultResolver
 
 from hraft import AsyncioClient, Unavailable
 from hraft.client import asyncio_client
-from hraft.client.driver import NotSent
-from hraft.client.tls import TlsFiles
+from hraft.client.drivers.interface import NotSent
+from hraft.client.drivers.tls import TlsFiles
 
 
 def run(coroutine):
@@ -35,7 +35,7 @@ def test_a_write_that_waits_for_dns_was_not_sent(monkeypatch):
 
     monkeypatch.setattr(DefaultResolver, "resolve", never)
     monkeypatch.setattr(asyncio_client, "CONNECT_TIMEOUT_SECONDS", 0.01)
-    monkeypatch.setattr("hraft.client.caller.pause_seconds", lambda *arguments: 5.0)
+    monkeypatch.setattr("hraft.client.routing.caller.pause_seconds", lambda *arguments: 5.0)
     with pytest.raises(Unavailable, match="timeout while connecting"):
         run(write())
 

@@ -7,7 +7,7 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 
 from hraft import Closed, ConditionFailed, LoginNeeded, Unavailable, limits
 from hraft.client.credentials import Credentials, read_credentials
-from hraft.client.driver import NotSent
+from hraft.client.drivers.interface import NotSent
 from hraft.client.errors import OutcomeUnknown
 from hraft.client.transactions import Get
 from hraft.kv.commands import Set

@@ -15,7 +15,7 @@ from http.client import HTTPResponse
 import pytest
 
 from hraft import BlockingClient, Put, Refused, Unavailable, limits
-from hraft.client.sessions import Sessions
+from hraft.client.routing.sessions import Sessions
 from hraft.testing import NodeProcess
 
 

@@ -8,9 +8,9 @@ from unittest.mock import patch
 import pytest
 from twisted.internet.defer import Deferred
 
-from hraft.client import cache, cache_format
 from hraft.client.errors import InvalidSettings, LoginNeeded, Unavailable
-from hraft.client.follower import CACHE_START_SECONDS
+from hraft.client.mirrors import cache, cache_format
+from hraft.client.mirrors.follower import CACHE_START_SECONDS
 from hraft.client.results import KeyValue
 from hraft.kv.commands import Delete, Set, SetMany
 from hraft.kv.store import KeyValueStore
@@ -37,7 +37,7 @@ class CacheTestCase(ClientTestCase):
     @pytest.fixture(autouse=True)
     def folder(self, tmp_path, monkeypatch):
         self.path, self.syncs = tmp_path / "web.cache", []
-        monkeypatch.setattr("hraft.client.disk.fsync", self.syncs.append)
+        monkeypatch.setattr("hraft.client.drivers.disk.fsync", self.syncs.append)
 
     def setUp(self):
         super().setUp()

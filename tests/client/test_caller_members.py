@@ -5,8 +5,8 @@ from __future__ import annotations
 from twisted.internet.defer import succeed
 
 from hraft.client.credentials import Credentials
-from hraft.client.endpoints import EndpointList
 from hraft.client.errors import LoginNeeded, Unavailable
+from hraft.client.routing.endpoints import EndpointList
 from tests.client.client_cases import ClientTestCase, client_on
 from tests.support.fake_cluster import Response
 

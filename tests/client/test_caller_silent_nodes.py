@@ -14,7 +14,7 @@ from twisted.web.client import ResponseDone
 
 from hraft import limits
 from hraft.client.errors import OutcomeUnknown, Unavailable
-from hraft.client.timeouts import CLIENT_FIRST_ATTEMPT_SECONDS
+from hraft.client.routing.timeouts import CLIENT_FIRST_ATTEMPT_SECONDS
 from hraft.kv.commands import Set
 from tests.support.client_calls import client_of, outcome_of
 from tests.support.fake_cluster import FakeCluster, Pausable, ReceivedRequest, Response

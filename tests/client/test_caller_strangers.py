@@ -6,7 +6,7 @@ import pytest
 from twisted.internet.defer import succeed
 
 from hraft.client.errors import BadResponse, OutcomeUnknown
-from hraft.client.messages import Request
+from hraft.client.wire.messages import Request
 from hraft.kv.commands import Set
 from tests.client.client_cases import client_on
 from tests.support.client_calls import client_of, outcome_of

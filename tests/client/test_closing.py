@@ -13,7 +13,7 @@ import pytest
 from aiohttp.resolver import DefaultResolver
 
 from hraft import AsyncioClient, BlockingClient, ClientError, Closed
-from hraft.client import blocking_driver
+from hraft.client.drivers import blocking as blocking_driver
 
 HALF_A_RESPONSE = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nX-Hraft-Cluster: c\r\n\r\n3\r\nabc\r\n"
 #: More turns of the event loop than a request needs to reach its last wait.

@@ -7,8 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from hraft.client import disk
-from hraft.client.disk import RealDisk
+from hraft.client.drivers import disk
+from hraft.client.drivers.disk import RealDisk
 
 
 @pytest.fixture

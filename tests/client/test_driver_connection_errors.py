@@ -24,11 +24,11 @@ from cryptography.x509.oid import NameOID
 from pytest_twisted import ensureDeferred
 
 from hraft import AsyncioClient, BlockingClient, TwistedClient
-from hraft.cli.certs import Made, make_authority, sign_client, sign_node
-from hraft.client.blocking_driver import run
+from hraft.cli.security.certs import Made, make_authority, sign_client, sign_node
 from hraft.client.client import Client
-from hraft.client.driver import NoResponse, NotSent, ResponseLost
-from hraft.client.tls import TlsFiles
+from hraft.client.drivers.blocking import run
+from hraft.client.drivers.interface import NoResponse, NotSent, ResponseLost
+from hraft.client.drivers.tls import TlsFiles
 from hraft.errors import CertificateUnusable
 from tests.support import certificates
 

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.internet.task import Clock
 
-from hraft.client.endpoints import EndpointList, Round, Way
+from hraft.client.routing.endpoints import EndpointList, Round, Way
 
 A, B, C, HIDDEN = (f"http://{name}:1" for name in ("a", "b", "c", "hidden"))
 CLUSTER = "a" * 32

@@ -85,7 +85,7 @@ class EventLogTests(ClientTestCase):
 
 def test_without_a_configuration_of_logging() -> None:
     """Warnings are on stderr, as those of other libraries."""
-    script = "import logging; from hraft.client.event_log import EventLog; log = EventLog(lambda: 0.0); "
+    script = "import logging; from hraft.client.routing.event_log import EventLog; log = EventLog(lambda: 0.0); "
     script += "log.write('info', 'no'); log.write('warning', '%s nodes', 3); log.is_enabled = False; log.write('warning', 'no')"
     ended = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     assert ("", "3 nodes\n") == (ended.stdout, ended.stderr)

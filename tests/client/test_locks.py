@@ -14,9 +14,9 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from hraft import limits
-from hraft.client import timeouts
 from hraft.client.errors import ClientError, LockLost, LockTimeout
-from hraft.client.locks import Lock, this_program
+from hraft.client.recipes.locks import Lock, this_program
+from hraft.client.routing import timeouts
 from hraft.client.transactions import Compare, Fence, Get, Put
 from hraft.client.twisted_client import TwistedClient
 from hraft.kv.commands import RevokeLease, Set

@@ -8,7 +8,7 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from hraft.client.errors import LockLost
-from hraft.client.locks import Lock
+from hraft.client.recipes.locks import Lock
 from hraft.client.twisted_client import TwistedClient
 from hraft.kv.commands import DeleteRange, GrantLease, Put, RevokeLease, Set, Transaction
 from hraft.limits import StoreLimits

@@ -10,10 +10,10 @@ from unittest.mock import patch
 from twisted.internet.defer import Deferred
 
 from hraft import limits
-from hraft.client import change_queue
 from hraft.client.errors import InvalidSettings, LoginNeeded, Unavailable
-from hraft.client.follower import MIRROR_REFUSED_SECONDS
-from hraft.client.mirror import Mirror
+from hraft.client.mirrors import change_queue
+from hraft.client.mirrors.follower import MIRROR_REFUSED_SECONDS
+from hraft.client.mirrors.mirror import Mirror
 from hraft.client.results import Change
 from hraft.kv.commands import Delete, DeleteRange, Set, SetMany, Transaction
 from hraft.limits import StoreLimits

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from hraft.client.mirror import LOOK_BACK_COUNT
+from hraft.client.mirrors.mirror import LOOK_BACK_COUNT
 from hraft.kv.commands import Delete, Set
 from tests.client.client_cases import ClientTestCase
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from hraft import ConditionFailed, OutcomeUnknown, Refused
-from hraft.client.outcomes import Verdict, classify
+from hraft.client.routing.outcomes import Verdict, classify
 from tests.support.client_calls import client_of, outcome_of
 from tests.support.fake_cluster import FakeCluster
 

@@ -14,8 +14,8 @@ import pytest
 from pydantic.alias_generators import to_camel
 
 from hraft import InvalidSettings
-from hraft.client.settings import SettingsReader
-from hraft.client.settings.documents import Document
+from hraft.client.mirrors.settings import SettingsReader
+from hraft.client.mirrors.settings.documents import Document
 
 
 def a_dataclass(**fields):

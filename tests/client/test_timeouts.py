@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from hraft import BlockingClient
-from hraft.client.timeouts import (
+from hraft.client.routing.timeouts import (
     CLIENT_FIRST_ATTEMPT_SECONDS,
     CLIENT_RETRY_LAST_SECONDS,
     ResponseTimes,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from unittest import TestCase
 
-from hraft.client.endpoints import EndpointList
-from hraft.client.urls import parse_endpoint
+from hraft.client.routing.endpoints import EndpointList
+from hraft.client.routing.urls import parse_endpoint
 from hraft.errors import BadAddress
 
 #: URLs for which `urlsplit` raises ValueError.

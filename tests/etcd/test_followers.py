@@ -21,7 +21,7 @@ from hraft.kv.commands import RevokeLease, Set, SetUser
 from hraft.kv.store import KeyValueStore
 from hraft.limits import StoreLimits
 from hraft.raft.types import AppendEntries
-from hraft.simulation.network import Faults
+from hraft.simulation.machine.network import Faults
 from hraft.web.plans import Executor, Write
 from tests.support.node_clusters import TIMING, Cluster, Outcome
 from tests.support.users_doubles import USERS, at_once

@@ -38,8 +38,8 @@ from hraft.kv.commands import (
 from hraft.kv.results import NotDone, Result, Transacted
 from hraft.kv.store import KeyValueStore
 from hraft.limits import StoreLimits
-from hraft.simulation.random_commands import KEYS, RandomCommands
-from hraft.simulation.store_check import check_invariants, check_restored
+from hraft.simulation.checks.store_check import check_invariants, check_restored
+from hraft.simulation.nodes.random_commands import KEYS, RandomCommands
 
 Row = dict[str, Any]
 LIMITS = StoreLimits(lease_slice_keys_count=1)

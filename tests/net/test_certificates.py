@@ -10,7 +10,7 @@ from unittest.mock import patch
 import pytest
 from cryptography.hazmat.primitives import serialization
 
-from hraft.cli.certs import Made
+from hraft.cli.security.certs import Made
 from hraft.errors import CertificateUnusable
 from hraft.net.certificates import CLIENT, SERVER, CertificateFiles, load, objection_to_host
 from tests.support import certificates

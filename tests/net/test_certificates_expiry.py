@@ -6,7 +6,7 @@ from unittest.mock import patch
 
 import pytest
 
-from hraft.cli import certs
+from hraft.cli.security import certs
 from hraft.errors import CertificateUnusable
 from hraft.net.certificates import CertificateFiles, load
 from tests.net.tls_doubles import Ends

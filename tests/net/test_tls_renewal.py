@@ -15,7 +15,7 @@ from twisted.internet.task import Clock
 from twisted.logger import formatEvent, globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 
-from hraft.cli.certs import Made
+from hraft.cli.security.certs import Made
 from hraft.errors import CertificateUnusable
 from hraft.net.certificates import SERVER, CertificateFiles
 from hraft.net.tls import CERTIFICATE_LOOK_SECONDS, LiveCertificates

@@ -20,7 +20,7 @@ from hraft.node.results import OwnResults
 from hraft.peers.interface import ForwardedResult, ForwardProposal
 from hraft.raft.codec import new_entry
 from hraft.raft.types import AppendEntries, EntryKind
-from hraft.simulation.network import Faults
+from hraft.simulation.machine.network import Faults
 from tests.support.node_clusters import EAGER, Cluster, Outcome
 
 POLICY = msgspec.structs.replace(EAGER, entries_count=50)

@@ -12,7 +12,7 @@ from hraft.kv.results import Written
 from hraft.node import LeaderHint
 from hraft.peers.interface import ForwardProposal, ForwardReadIndex
 from hraft.raft.types import UNCOMMITTED_BYTES, AppendEntries, AppendEntriesResponse, Role, Snapshot
-from hraft.simulation.network import Faults
+from hraft.simulation.machine.network import Faults
 from tests.support.node_clusters import ELECTION_TIMEOUT_SECONDS, TIMING, Cluster, Member, Outcome, delete_command, set_command
 
 

@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from hraft.errors import DiskFull, LogCorrupted, OutcomeUnknown, ProposalDropped, StorageFailed, StorageFull
 from hraft.node.interface import Precautions
 from hraft.raft.types import AppendEntriesResponse, Role
-from hraft.simulation.network import Network
+from hraft.simulation.machine.network import Network
 from hraft.storage.files import DiskUse
 from tests.support.node_clusters import ELECTION_TIMEOUT_SECONDS, Cluster, Member, Outcome, set_command
 

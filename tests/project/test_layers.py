@@ -6,6 +6,8 @@ import ast
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
+
 from tests.support.paths import ROOT
 
 #: What every package may import.
@@ -54,6 +56,29 @@ MAY_IMPORT: dict[str, tuple[str, ...]] = {
     # Only the public names, so that each adapter is also an example for one outside of hraft.
     "contrib": ("__init__",),
     "testing": ("old_names", "simulation", "server.node_process"),
+}
+#: The parts of the largest layers, from the bottom up. Those in one row do not import each other.
+PARTS = {
+    "client": (
+        "credentials results transactions",
+        "errors",
+        "drivers",
+        "wire",
+        "routing",
+        "watch",
+        "calls",
+        "recipes mirrors",
+        "client",
+        "asyncio_client blocking_client twisted_client",
+    ),
+    "cli": (
+        "completion duration_options printing processes",
+        "session",
+        "main reactor",
+        "backup deployment locking security store",
+        "operating",
+    ),
+    "simulation": ("machine", "checks hosting", "nodes clients.plan", "result", "clients cluster", "__main__"),
 }
 PURE = {"raft", "kv"}
 FORBIDDEN_IN_PURE = {"twisted", "time", "random", "os", "socket", "threading", "datetime", "asyncio", "logging", "uuid"}
@@ -108,6 +133,21 @@ def test_every_import_goes_down() -> None:
     assert [] == wrong
 
 
+@pytest.mark.parametrize("layer", PARTS)
+def test_every_import_inside_a_layer_goes_down(layer):
+    heights = {f"{layer}.{part}": height for height, row in enumerate(PARTS[layer]) for part in row.split()}
+    modules = [module for module in MODULES if module.startswith(f"{layer}.")]
+    parts = {module: next((part for part in heights if _is_below(module, (part,))), None) for module in modules}
+    assert [] == [module for module in modules if parts[module] is None]
+    wrong = [
+        f"{module} imports {name}"
+        for module, own in parts.items()
+        for name in sorted(set(_imports(MODULES[module])))
+        if (other := parts.get(name.removeprefix("hraft."), own)) != own and heights[other] >= heights[own]
+    ]
+    assert [] == wrong
+
+
 def test_the_wings_of_the_api_are_independent() -> None:
     """What every route passes depends on no route, except for the two modules that list them. `http/` depends on none of it."""
     wings = ("web.store", "web.admin", "web.dashboard")
@@ -157,7 +197,7 @@ def test_no_import_cycles() -> None:
 
 def test_the_simulator_knows_none_of_its_checks() -> None:
     """An embedder can read it alone: see hraft/simulation/__init__.py."""
-    alone = {f"simulation.{name}" for name in ("process", "disk", "network", "shape", "trace", "node", "world")}
+    alone = {module for module in MODULES if _is_below(module, ("simulation.machine",))}
     imported = {name.removeprefix("hraft.") for module in alone for name in _imports(MODULES[module])}
     assert set() == {name for name in imported if name.startswith("simulation.")} - alone
 

@@ -156,7 +156,7 @@ OLD_NAMES = {
     "hraft.client.Lock": "hraft.Lock",
     "hraft.client.blocking.BlockingClient": "hraft.BlockingClient",
     "hraft.client.errors.BadAnswer": "hraft.BadResponse",
-    "hraft.client.retry.Response": "hraft.client.messages.Response",
+    "hraft.client.retry.Response": "hraft.client.wire.messages.Response",
     "hraft.credentials.read_credentials": "hraft.read_credentials",
     "hraft.interfaces.StateMachine": "hraft.StateMachine",
     "hraft.options.Options": "hraft.parse_options",

@@ -5,8 +5,8 @@ from unittest import TestCase
 import pytest
 
 from hraft.simulation.__main__ import run
-from hraft.simulation.marks import NAMES
-from hraft.simulation.shape import Selection
+from hraft.simulation.checks.marks import NAMES
+from hraft.simulation.machine.shape import Selection
 
 
 # A few minutes of CPU time, which take longer on a busy machine.

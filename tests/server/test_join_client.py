@@ -20,9 +20,9 @@ from twisted.web.client import Agent
 from twisted.web.iweb import IAgentEndpointFactory
 from zope.interface import directlyProvides
 
-from hraft.client.caller import Caller
-from hraft.client.endpoints import EndpointList
-from hraft.client.timeouts import Timeouts
+from hraft.client.routing.caller import Caller
+from hraft.client.routing.endpoints import EndpointList
+from hraft.client.routing.timeouts import Timeouts
 from hraft.client.twisted_client import TwistedDriver
 from hraft.errors import ChangeRefused, WrongPeer
 from hraft.net.addresses import Address, parse_target

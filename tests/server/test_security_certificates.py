@@ -14,8 +14,8 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.logger import formatEvent, globalLogPublisher
 from twisted.python import usage
 
-from hraft.cli import certs
-from hraft.cli.certs import Made
+from hraft.cli.security import certs
+from hraft.cli.security.certs import Made
 from hraft.errors import CertificateUnusable
 from hraft.net.certificates import CertificateFiles
 from hraft.net.tls_connection import Secured, SecuredEndpoint

@@ -5,7 +5,7 @@ from importlib.util import find_spec
 import pydantic
 from hypothesis import event, given, settings
 
-from hraft.client.settings import SettingsReader
+from hraft.client.mirrors.settings import SettingsReader
 from tests.support.requirements import require
 
 require("pydantic_settings", find_spec("pydantic_settings"), 'pip install -e ".[integration]"')

@@ -11,7 +11,7 @@ from typing import Any
 
 from hraft.raft.codec import new_entry
 from hraft.raft.types import ORIGIN, Configuration, Entry, EntryKind, HardState, Install, Save, Snapshot
-from hraft.simulation.disk import Choose, PowerCut, SimulatedDisk
+from hraft.simulation.machine.disk import Choose, PowerCut, SimulatedDisk
 from hraft.storage.snapshots import encode
 from hraft.storage.storage import Recovered, Storage
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from hraft.raft.types import ORIGIN, EntryId
-from hraft.simulation.disk import SimulatedDisk
+from hraft.simulation.machine.disk import SimulatedDisk
 from hraft.storage.commit_note import read_commit_note, write_commit_note
 
 NOTED = EntryId(7, 4711)

@@ -18,7 +18,7 @@ import pytest
 from msgspec.structs import replace
 
 from hraft.errors import DirectoryUnusable, FormatUnknown, LogCorrupted, StorageFailed
-from hraft.simulation.disk import PowerCut, SimulatedDisk
+from hraft.simulation.machine.disk import PowerCut, SimulatedDisk
 from hraft.storage.directory import DataDirectory, Identity, read_identity, write_identity
 from hraft.storage.files import LocalFileSystem
 from tests.storage.storage_samples import FaultAt, disk_with, lucks

@@ -12,7 +12,7 @@ from hraft import limits
 from hraft.errors import LogCorrupted
 from hraft.raft.codec import new_entry
 from hraft.raft.types import EntryKind, HardState, Save
-from hraft.simulation.disk import SimulatedDisk
+from hraft.simulation.machine.disk import SimulatedDisk
 from hraft.storage.log import encode_batch, read_log, segment_name
 from hraft.storage.storage import Recovered
 from tests.storage.storage_samples import (

@@ -10,7 +10,7 @@ import pytest
 from hraft.errors import FormatUnknown, LogCorrupted
 from hraft.peers.interface import SNAPSHOT_CHUNK_BYTES
 from hraft.raft.types import HardState, Install
-from hraft.simulation.disk import SimulatedDisk
+from hraft.simulation.machine.disk import SimulatedDisk
 from hraft.storage.snapshots import SNAPSHOTS_KEPT_COUNT, encode
 from hraft.storage.storage import Storage
 from tests.storage.storage_samples import (

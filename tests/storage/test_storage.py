@@ -9,7 +9,7 @@ import pytest
 
 from hraft.errors import FormatUnknown, LogCorrupted
 from hraft.raft.types import ORIGIN, HardState, Install
-from hraft.simulation.disk import SimulatedDisk
+from hraft.simulation.machine.disk import SimulatedDisk
 from hraft.storage.files import MemoryFileSystem
 from hraft.storage.storage import Recovered, Storage
 from tests.storage.storage_samples import (

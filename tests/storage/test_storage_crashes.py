@@ -8,7 +8,7 @@ import pytest
 
 from hraft.errors import LogCorrupted
 from hraft.raft.types import HardState
-from hraft.simulation.disk import PowerCut, SimulatedDisk
+from hraft.simulation.machine.disk import PowerCut, SimulatedDisk
 from hraft.storage.log import read_log
 from tests.storage.storage_samples import (
     STORY,

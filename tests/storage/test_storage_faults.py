@@ -11,7 +11,7 @@ import pytest
 
 from hraft.errors import LogCorrupted, StorageFailed, StorageFull
 from hraft.raft.types import HardState
-from hraft.simulation.disk import PowerCut, SimulatedDisk, SimulatedFile
+from hraft.simulation.machine.disk import PowerCut, SimulatedDisk, SimulatedFile
 from hraft.storage.files import write_all
 from hraft.storage.storage import Storage
 from tests.storage.storage_samples import (

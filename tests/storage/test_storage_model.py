@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
 from hraft.raft.types import HardState, Install, Save
-from hraft.simulation.disk import SimulatedDisk
+from hraft.simulation.machine.disk import SimulatedDisk
 from hraft.storage.log import encode_batch, read_log
 from tests.storage.storage_samples import (
     StorageModel,

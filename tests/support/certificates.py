@@ -1,6 +1,6 @@
 """Certificates for tests, created once per run, from an authority named "ca" by default, with any validity period.
 
-They are created by `hraft.cli.certs` with a changed clock.
+They are created by `hraft.cli.security.certs` with a changed clock.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from OpenSSL import SSL
 
-from hraft.cli import certs
-from hraft.cli.certs import Made
+from hraft.cli.security import certs
+from hraft.cli.security.certs import Made
 from hraft.net.certificates import CertificateAndKey, CertificateFiles, load
 from hraft.net.tls import client_context, server_context
 
@@ -138,4 +138,4 @@ def _number() -> int:
 
 def _days_ago(days: int) -> mock._patch[object]:
     then = datetime.now(timezone.utc).replace(microsecond=0) - timedelta(days=days)
-    return mock.patch("hraft.cli.certs._now", lambda: then)
+    return mock.patch("hraft.cli.security.certs._now", lambda: then)

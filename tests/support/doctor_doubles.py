@@ -8,8 +8,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from hraft.client.errors import Unavailable
-from hraft.client.messages import Response
 from hraft.client.results import ClusterView, Member
+from hraft.client.wire.messages import Response
 from tests.cli.cli_doubles import DoubleCaller
 
 NAMES = ("n1", "n2", "n3")

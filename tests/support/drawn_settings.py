@@ -19,9 +19,9 @@ from hypothesis import strategies as st
 from pydantic_settings import BaseSettings
 
 from hraft import InvalidSettings
-from hraft.cli.key_files.formats import read_keys
-from hraft.cli.key_files.nested import String
-from hraft.client.settings import SettingsReader
+from hraft.cli.store.key_files.formats import read_keys
+from hraft.cli.store.key_files.nested import String
+from hraft.client.mirrors.settings import SettingsReader
 
 if sys.version_info >= (3, 11):
     import tomllib

@@ -19,7 +19,7 @@ from hraft.node.environment import Environment
 from hraft.node.interface import Precautions, SnapshotPolicy, Timing
 from hraft.peers.interface import ChunkEnvelope, PeerIdentity
 from hraft.raft.types import Envelope, Role
-from hraft.simulation.network import Faults, Network, SimulatedTransport
+from hraft.simulation.machine.network import Faults, Network, SimulatedTransport
 from hraft.storage.files import MemoryFileSystem
 from hraft.storage.storage import Storage
 from tests.support.simulated_thread import SimulatedThread

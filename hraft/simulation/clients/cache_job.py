@@ -8,13 +8,13 @@ from dataclasses import dataclass, field
 from random import Random
 
 from hraft.client.errors import InvalidSettings
-from hraft.client.follower import Follower
-from hraft.client.mirror import Mirror, TypedMirror
+from hraft.client.mirrors.follower import Follower
+from hraft.client.mirrors.mirror import Mirror, TypedMirror
 from hraft.simulation.clients.history import DATA
 from hraft.simulation.clients.jobs import cancelled_after
 from hraft.simulation.clients.program import Program
 from hraft.simulation.clients.truth import COUNTERS
-from hraft.simulation.trace import Violation
+from hraft.simulation.machine.trace import Violation
 
 _RULE = "a mirror with a cache only shows states that existed, from that of its file on"
 _PLAIN, _TYPED = "/plain.cache", "/typed.cache"

@@ -29,10 +29,10 @@ from contextlib import AbstractContextManager, contextmanager
 
 from hraft.simulation.clients.plan import Fault
 from hraft.simulation.clients.world import CLUSTER_FAMILY, PROGRAM_NAMES, ClientWorld
-from hraft.simulation.disk import SimulatedDisk
-from hraft.simulation.event_loop import EventLoop
-from hraft.simulation.network import links_between
-from hraft.simulation.node import SimulatedNode
+from hraft.simulation.hosting.event_loop import EventLoop
+from hraft.simulation.machine.disk import SimulatedDisk
+from hraft.simulation.machine.network import links_between
+from hraft.simulation.machine.node import SimulatedNode
 from hraft.storage.storage import begin_cluster
 
 #: The age of a backup that lacks the last writes, and the longest time without a cluster.

@@ -9,8 +9,8 @@ from hraft.kv.history import Event
 from hraft.kv.ranges import prefix_end
 from hraft.kv.records import Record
 from hraft.kv.store import KeyValueStore
-from hraft.simulation.node import Observer, SimulatedNode
-from hraft.simulation.process import VirtualClock
+from hraft.simulation.machine.node import Observer, SimulatedNode
+from hraft.simulation.machine.process import VirtualClock
 
 #: The prefix of the keys that programs read, watch and mirror.
 DATA = b"data/"

@@ -26,7 +26,7 @@ from hraft.simulation.clients.history import DATA
 from hraft.simulation.clients.program import Program
 from hraft.simulation.clients.progress import Copy
 from hraft.simulation.clients.truth import COUNTERS, DOOMED, VALUES
-from hraft.simulation.trace import Violation
+from hraft.simulation.machine.trace import Violation
 
 _READ_RULE = "a read shows a state of its time"
 _MIRROR_RULE = "a mirror only shows states that existed, in their order"

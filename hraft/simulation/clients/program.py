@@ -8,18 +8,18 @@ from contextlib import contextmanager
 from typing import Any
 
 from hraft.client.credentials import Credentials
-from hraft.client.driver import NotSent, ResponseLost
+from hraft.client.drivers.interface import NotSent, ResponseLost
 from hraft.client.errors import OutcomeUnknown, Unavailable
-from hraft.client.leases import Lease
-from hraft.client.locks import Lock
-from hraft.client.messages import Request, Response
-from hraft.simulation.client_driver import SimulatedClient, SimulatedDriver
+from hraft.client.recipes.leases import Lease
+from hraft.client.recipes.locks import Lock
+from hraft.client.wire.messages import Request, Response
 from hraft.simulation.clients.calm import Calm
 from hraft.simulation.clients.progress import Call, Progress, Waiter
 from hraft.simulation.clients.routes import BALANCER
 from hraft.simulation.clients.truth import Write
 from hraft.simulation.clients.world import ClientWorld
-from hraft.simulation.event_loop import EventLoop
+from hraft.simulation.hosting.client_driver import SimulatedClient, SimulatedDriver
+from hraft.simulation.hosting.event_loop import EventLoop
 
 
 class Program:

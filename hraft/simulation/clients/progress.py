@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from hraft.client.errors import Unavailable
 from hraft.simulation.clients.calm import Calm
 from hraft.simulation.clients.world import ClientWorld
-from hraft.simulation.trace import Violation
+from hraft.simulation.machine.trace import Violation
 
 #: A call does not fail if this share of its deadline was one calm, unless the deadline is short.
 CALM_SHARE = 0.75

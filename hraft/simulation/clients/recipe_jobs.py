@@ -8,13 +8,13 @@ from random import Random
 from typing import cast
 
 from hraft.client.errors import ClientError
-from hraft.client.once import JobRun
+from hraft.client.recipes.once import JobRun
 from hraft.client.transactions import Compare, Fence, Put
 from hraft.simulation.clients.jobs import cancelled_after, tolerating
 from hraft.simulation.clients.plan import JOBS_SECONDS
 from hraft.simulation.clients.program import Program
 from hraft.simulation.clients.truth import CANDIDATES, GUARDED, VALUES
-from hraft.simulation.trace import Violation
+from hraft.simulation.machine.trace import Violation
 
 _PERIOD_SECONDS = 10
 _PATIENCES_SECONDS = (None, None, None, 0.02, 4.0)

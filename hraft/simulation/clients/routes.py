@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 
-from hraft.client.driver import NotSent
-from hraft.simulation.connections import Connection, Fate, Routes
-from hraft.simulation.node import SimulatedNode
-from hraft.simulation.world import World
+from hraft.client.drivers.interface import NotSent
+from hraft.simulation.hosting.connections import Connection, Fate, Routes
+from hraft.simulation.machine.node import SimulatedNode
+from hraft.simulation.machine.world import World
 
 BALANCER = "balancer"
 _PROXY_RESPONSE = b"HTTP/1.1 %s\r\nServer: proxy\r\nContent-Type: text/html\r\nContent-Length: 6\r\n\r\n<html>"

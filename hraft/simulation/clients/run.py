@@ -15,9 +15,9 @@ from hraft.simulation.clients.plan import JOBS_SECONDS, Plan
 from hraft.simulation.clients.program import Program
 from hraft.simulation.clients.progress import CALL_SECONDS, CATCH_UP_SECONDS
 from hraft.simulation.clients.world import PROGRAM_NAMES, ClientWorld
-from hraft.simulation.event_loop import EventLoop
+from hraft.simulation.hosting.event_loop import EventLoop
+from hraft.simulation.machine.trace import Violation
 from hraft.simulation.result import WorldResult
-from hraft.simulation.trace import Violation
 
 _JOBS: dict[str, Callable[[Program, Random], Awaitable[None]]] = {
     "count": jobs.count,

@@ -7,14 +7,14 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from hraft.client import cache_format
 from hraft.client.errors import LockLost, Refused, Unavailable
-from hraft.client.leases import Lease
+from hraft.client.mirrors import cache_format
+from hraft.client.recipes.leases import Lease
 from hraft.client.results import Change, KeyValue
 from hraft.kv.history import Event
 from hraft.kv.records import Record
 from hraft.simulation.clients.history import DATA, History
-from hraft.simulation.trace import Violation
+from hraft.simulation.machine.trace import Violation
 
 #: Each write has a number, by which its effect is recognized. It is the amount of an increment of a key with this prefix,
 COUNTERS = DATA + b"counter/"

@@ -24,11 +24,11 @@ from hraft.simulation.clients.history import History
 from hraft.simulation.clients.plan import PROGRAMS_COUNT, Plan
 from hraft.simulation.clients.routes import BALANCER, ActiveFaults, FaultyRoutes
 from hraft.simulation.clients.truth import Truth
-from hraft.simulation.connections import Servers
-from hraft.simulation.node import Observer, SimulatedNode
-from hraft.simulation.shape import draw_shape
-from hraft.simulation.trace import Violation
-from hraft.simulation.world import World
+from hraft.simulation.hosting.connections import Servers
+from hraft.simulation.machine.node import Observer, SimulatedNode
+from hraft.simulation.machine.shape import draw_shape
+from hraft.simulation.machine.trace import Violation
+from hraft.simulation.machine.world import World
 from hraft.web.bodies import bad_body
 from hraft.web.guard import Guard, Hosts
 from hraft.web.permissions import Permission

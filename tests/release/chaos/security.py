@@ -6,7 +6,7 @@ import ssl
 from pathlib import Path
 
 from hraft.auth.users import edit_users, hash_token, new_token
-from hraft.cli.certs import make_authority, sign_client, sign_node
+from hraft.cli.security.certs import make_authority, sign_client, sign_node
 from hraft.kv.users import User
 
 

@@ -6,10 +6,10 @@ from random import Random
 
 import msgspec
 
-from hraft.client import encoding
-from hraft.client.endpoints import EndpointList
 from hraft.client.errors import BadResponse
-from hraft.client.urls import parse_endpoint
+from hraft.client.routing.endpoints import EndpointList
+from hraft.client.routing.urls import parse_endpoint
+from hraft.client.wire import encoding
 from hraft.errors import BadAddress
 from tests.release.fuzz.target import Target, same
 from tests.release.fuzz.values import value_of

@@ -12,7 +12,7 @@ from zlib import crc32
 from hraft.errors import FormatUnknown, LogCorrupted
 from hraft.raft.codec import new_entry
 from hraft.raft.types import EntryKind, HardState, Save, Snapshot
-from hraft.simulation.disk import SimulatedDisk
+from hraft.simulation.machine.disk import SimulatedDisk
 from hraft.storage import directory, snapshots
 from hraft.storage.log import SEGMENT_NAME, segment_name
 from hraft.storage.storage import Recovered, Storage

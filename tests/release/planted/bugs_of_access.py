@@ -145,7 +145,7 @@ ACCESS = (
     bug(
         "O8s",
         "a client that was configured for HTTPS sends its password to a member without TLS",
-        "client/caller",
+        "client/routing/caller",
         "        self.check_safe(url)\n",
         "",
         unseen=_NO_WEB,

@@ -87,21 +87,21 @@ RECIPES = (
     bug(
         "C12a",
         "one attempt can use the whole deadline of a call",
-        "client/caller",
+        "client/routing/caller",
         "if request.is_write and not request.is_repeatable:",
         "if True:",
     ),
     bug(
         "C12b",
         "a write without a key is repeated although it may have been executed",
-        "client/caller",
+        "client/routing/caller",
         "            if not self._request.is_repeatable:\n",
         "            if False:\n",
     ),
     bug(
         "C13a",
         "any key below the name of a lock is treated as a waiting client",
-        "client/lock_queue",
+        "client/recipes/lock_queue",
         'return pair is not None and pair.lease is not None and pair.key == prefix + b"%016x" % pair.lease',
         "return pair is not None",
         unseen=_NO_INTRUDER,
@@ -109,7 +109,7 @@ RECIPES = (
     bug(
         "C13b",
         "the holder of a lock does not notice that its key was deleted",
-        "client/lock_queue",
+        "client/recipes/lock_queue",
         "        self.lease._key = self.key\n",
         "",
         unseen=_NO_INTRUDER,

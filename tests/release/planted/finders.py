@@ -76,7 +76,7 @@ _WORLDS = f"""
 import json, resource, signal, sys, time
 from hraft.simulation.__main__ import run_quietly
 from hraft.simulation.clients.plan import draw_plan
-from hraft.simulation.shape import Selection
+from hraft.simulation.machine.shape import Selection
 
 class NoEnd(Exception):
     pass

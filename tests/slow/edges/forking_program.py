@@ -11,7 +11,7 @@ import threading
 from queue import SimpleQueue
 
 from hraft import BlockingClient
-from hraft.client import forks
+from hraft.client.drivers import forks
 
 found = set()
 #: Some imports cannot be made in advance. A fork must wait for them.

@@ -12,7 +12,7 @@ from queue import SimpleQueue
 import pytest
 
 from hraft import BlockingClient, Increment, InvalidSettings, Unavailable
-from hraft.client import blocking_driver
+from hraft.client.drivers import blocking as blocking_driver
 from hraft.testing import NodeProcess
 from tests.support.processes import wait_until
 
@@ -107,7 +107,7 @@ def test_a_validator_that_exits_does_not_end_the_thread(client, monkeypatch):
             if self.number == 1:
                 sys.exit("wrong number")
 
-    monkeypatch.setattr("hraft.client.follower.MIRROR_REFUSED_SECONDS", 0.01)
+    monkeypatch.setattr("hraft.client.mirrors.follower.MIRROR_REFUSED_SECONDS", 0.01)
     seen = SimpleQueue()
     with client.mirror("exits/", model=Exiting):
         for number in (1, 2):
@@ -288,7 +288,7 @@ def test_each_client_leaves_its_last_change_for_a_start_without_nodes(node, clie
 
 WRITERS = """
 import os, signal, sys
-from hraft.client import disk
+from hraft.client.drivers import disk
 
 path, disk.PATIENCE_SECONDS, disk.fsync = sys.argv[1], 60, lambda descriptor: None
 reading, writing = os.pipe()

@@ -33,11 +33,11 @@ from hraft import (
     Txn,
     Unavailable,
 )
-from hraft.client.blocking_driver import BlockingDriver, run
 from hraft.client.client import Client
-from hraft.client.driver import ResponseLost
+from hraft.client.drivers.blocking import BlockingDriver, run
+from hraft.client.drivers.interface import ResponseLost
+from hraft.client.drivers.tls import TlsFiles
 from hraft.client.errors import Closed
-from hraft.client.tls import TlsFiles
 from hraft.testing import NodeProcess
 from tests.support.ports import free_ports
 from tests.support.requirements import needs

@@ -12,7 +12,7 @@ import pytest
 from pytest_twisted import ensureDeferred
 
 from hraft import AsyncioClient, BlockingClient, TwistedClient
-from hraft.client.blocking_driver import run
+from hraft.client.drivers.blocking import run
 from tests.support import certificates
 from tests.support.processes import PATIENCE_SECONDS, PATIENT, ProcessCluster, wait_until
 from tests.support.tcp_proxy import TcpProxy

@@ -34,9 +34,10 @@ def test_threads_do_nothing_that_a_child_could_inherit_half_done(cluster, model,
 
 PRELUDE = """
 import os, signal, threading, time
-from hraft.client import blocking_client, forks
-from hraft.client.blocking_driver import BlockingDriver
-from hraft.client.tls import TlsFiles
+from hraft.client import blocking_client
+from hraft.client.drivers import forks
+from hraft.client.drivers.blocking import BlockingDriver
+from hraft.client.drivers.tls import TlsFiles
 
 def in_child(function):
     if child := os.fork():

@@ -51,7 +51,7 @@ def imported(*words: str, **environment: str) -> set[str]:
 def test_commands_for_keys_and_members(words: tuple[str, ...]) -> None:
     """A request needs neither Twisted nor an event loop."""
     modules = imported("--endpoints", "http://127.0.0.1:1", "--timeout", "0.05", *words)
-    assert "hraft.client.blocking_driver" in modules
+    assert "hraft.client.drivers.blocking" in modules
     assert set() == modules & SLOW
 
 

@@ -25,7 +25,7 @@ from hraft.kv.store import KeyValueStore
 from hraft.raft.codec import new_entry
 from hraft.raft.types import Configuration, EntryKind, HardState, Install, Save, Snapshot
 from hraft.server.service import HraftService
-from hraft.simulation.disk import PowerCut
+from hraft.simulation.machine.disk import PowerCut
 from hraft.storage.directory import Identity, write_identity
 from hraft.storage.files import LocalFileSystem
 from hraft.storage.snapshots import encode

@@ -110,7 +110,8 @@ INCOMPLETE_LIST = """
 import os
 from twisted.internet import reactor
 from twisted.internet.defer import Deferred
-from hraft.cli import locks, processes
+from hraft.cli.locking import locks
+from hraft.cli import processes
 
 processes.GRACE_SECONDS = 1.0
 listed = processes._descendants

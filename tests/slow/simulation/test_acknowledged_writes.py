@@ -13,10 +13,10 @@ from hraft.kv.results import NotDone, Written
 from hraft.node import Applied
 from hraft.raft.codec import new_entry
 from hraft.raft.types import EntryKind
-from hraft.simulation.acknowledged_writes import AcknowledgedWrites, ClientWrite
-from hraft.simulation.checked_world import CheckedWorld
-from hraft.simulation.shape import draw_shape
-from hraft.simulation.trace import Violation
+from hraft.simulation.checks.checked_world import CheckedWorld
+from hraft.simulation.machine.shape import draw_shape
+from hraft.simulation.machine.trace import Violation
+from hraft.simulation.nodes.acknowledged_writes import AcknowledgedWrites, ClientWrite
 
 
 class AcknowledgedWritesTests(TestCase):

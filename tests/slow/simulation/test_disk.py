@@ -6,7 +6,7 @@ import errno
 from random import Random
 from unittest import TestCase
 
-from hraft.simulation.disk import Choose, SimulatedDisk
+from hraft.simulation.machine.disk import Choose, SimulatedDisk
 
 
 def worst_luck(low: int, high: int) -> int:

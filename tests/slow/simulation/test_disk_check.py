@@ -10,9 +10,9 @@ from msgspec.structs import replace
 
 from hraft.raft.codec import new_entry
 from hraft.raft.types import Entry, EntryId, EntryKind, HardState, Install, Save, Snapshot
-from hraft.simulation.disk import SimulatedDisk
-from hraft.simulation.disk_check import ExpectedDisk, check_damaged_copies
-from hraft.simulation.trace import Violation
+from hraft.simulation.checks.disk_check import ExpectedDisk, check_damaged_copies
+from hraft.simulation.machine.disk import SimulatedDisk
+from hraft.simulation.machine.trace import Violation
 from hraft.storage.storage import Recovered, Storage
 
 SEEDS_COUNT = 60

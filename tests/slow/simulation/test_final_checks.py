@@ -13,11 +13,11 @@ from hraft.kv.results import Written
 from hraft.kv.store import KeyValueStore
 from hraft.raft.codec import new_entry
 from hraft.raft.types import Configuration, EntryKind
-from hraft.simulation.checked_world import CheckedWorld
-from hraft.simulation.final_checks import _check_history
-from hraft.simulation.shape import draw_shape
-from hraft.simulation.trace import Violation
-from hraft.simulation.workload import Workload
+from hraft.simulation.checks.checked_world import CheckedWorld
+from hraft.simulation.machine.shape import draw_shape
+from hraft.simulation.machine.trace import Violation
+from hraft.simulation.nodes.final_checks import _check_history
+from hraft.simulation.nodes.workload import Workload
 
 
 class HistoryTests(TestCase):

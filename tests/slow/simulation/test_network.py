@@ -20,7 +20,7 @@ from hraft.peers.interface import (
     Receivers,
 )
 from hraft.raft.types import Envelope, TimeoutNow
-from hraft.simulation.network import Faults, Network, SimulatedTransport
+from hraft.simulation.machine.network import Faults, Network, SimulatedTransport
 
 
 class End:

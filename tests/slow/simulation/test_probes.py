@@ -10,10 +10,10 @@ from hraft.kv.commands import ExpireLeases, GrantLease, Set, encode_command
 from hraft.kv.store import KeyValueStore
 from hraft.raft.codec import new_entry
 from hraft.raft.types import EntryKind
-from hraft.simulation.checked_world import CheckedWorld
-from hraft.simulation.probes import LeaseChecks, Watcher
-from hraft.simulation.shape import draw_shape
-from hraft.simulation.trace import Violation
+from hraft.simulation.checks.checked_world import CheckedWorld
+from hraft.simulation.machine.shape import draw_shape
+from hraft.simulation.machine.trace import Violation
+from hraft.simulation.nodes.probes import LeaseChecks, Watcher
 
 
 class WatcherTests(TestCase):

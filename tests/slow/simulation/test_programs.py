@@ -443,7 +443,7 @@ def test_a_busy_loop_fails(simulated):
 
 
 def test_requests_count_as_steps_so_that_endless_polling_fails_soon(simulated, monkeypatch):
-    monkeypatch.setattr("hraft.simulation.programs._LEAST_STEPS_COUNT", 1000)
+    monkeypatch.setattr("hraft.simulation.hosting.programs._LEAST_STEPS_COUNT", 1000)
     answers = []
 
     async def main():

@@ -25,10 +25,10 @@ from hraft.raft.types import (
     Snapshot,
     TimeoutNow,
 )
+from hraft.simulation.checks.safety import CommittedLog
 from hraft.simulation.cluster import Cluster, SafetyViolation
-from hraft.simulation.node import SimulatedNode
-from hraft.simulation.safety import CommittedLog
-from hraft.simulation.trace import Violation
+from hraft.simulation.machine.node import SimulatedNode
+from hraft.simulation.machine.trace import Violation
 
 
 def entry(index: int, term: int, command: bytes = b"1") -> Entry:

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from hraft.raft.types import Role
-from hraft.simulation import faults
 from hraft.simulation.cluster import Cluster
-from hraft.simulation.node import SimulatedNode
+from hraft.simulation.machine.node import SimulatedNode
+from hraft.simulation.nodes import faults
 from tests.slow.simulation.scenario_cases import TIMEOUT_SECONDS, ScenarioCase, put
 
 

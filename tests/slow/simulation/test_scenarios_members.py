@@ -9,8 +9,8 @@ from hraft.member_names import later_id
 from hraft.raft.types import Role
 from hraft.simulation.__main__ import run
 from hraft.simulation.cluster import Cluster, PendingResult
-from hraft.simulation.node import SimulatedNode
-from hraft.simulation.shape import Selection
+from hraft.simulation.machine.node import SimulatedNode
+from hraft.simulation.machine.shape import Selection
 from tests.slow.simulation.scenario_cases import ScenarioCase, put
 
 

@@ -12,7 +12,7 @@ from hraft.node.interface import ReadLevel, Timing
 from hraft.node.reads import lease_seconds
 from hraft.raft.types import Role
 from hraft.simulation.cluster import Cluster
-from hraft.simulation.network import Faults
+from hraft.simulation.machine.network import Faults
 
 TIMING = Timing(tick_seconds=0.02, heartbeat_interval_ticks=5, election_timeout_ticks=25)
 HEARTBEAT_SECONDS = 0.1

@@ -16,7 +16,7 @@ from hraft.node.snapshot_transfer import SNAPSHOT_TRANSFER_TIMEOUT_SECONDS
 from hraft.node.state_machine import SNAPSHOT_RETRY_SECONDS
 from hraft.peers.interface import ChunkEnvelope, MemberChange, SnapshotChunk, SnapshotChunkResponse
 from hraft.raft.types import Envelope, InstallSnapshotResponse, Role
-from hraft.simulation.network import Faults
+from hraft.simulation.machine.network import Faults
 from hraft.storage.snapshots import SnapshotFile
 from tests.support.node_clusters import EAGER, ELECTION_TIMEOUT_SECONDS, Cluster, Member, Outcome, losing, set_command
 

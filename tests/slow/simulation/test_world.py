@@ -5,10 +5,10 @@ from __future__ import annotations
 from unittest import TestCase, mock
 
 from hraft.feature_level import FEATURE_LEVEL
-from hraft.simulation.node import Observer
-from hraft.simulation.shape import draw_shape
-from hraft.simulation.trace import Violation
-from hraft.simulation.world import World
+from hraft.simulation.machine.node import Observer
+from hraft.simulation.machine.shape import draw_shape
+from hraft.simulation.machine.trace import Violation
+from hraft.simulation.machine.world import World
 
 
 class WorldTests(TestCase):

@@ -21,7 +21,7 @@ from hraft.kv.commands import GrantLease, Once, OpenSession, Put, RaiseRevision,
 from hraft.kv.results import NotDone
 from hraft.kv.store import KeyValueStore
 from hraft.kv.users import User
-from hraft.simulation.random_commands import RandomCommands
+from hraft.simulation.nodes.random_commands import RandomCommands
 from hraft.web.store.transactions import transaction_of
 from tests.slow.upgrades.forms import EXPIRING_SECONDS, GRANTED_SECONDS, HOUR_SECONDS, PLAIN_KEYS, Form, Request
 from tests.support.declared_commands import declared, found_in

@@ -14,7 +14,7 @@ import pytest
 
 from hraft.kv.commands import Once, Put, Transaction, operations_of
 from hraft.kv.results import decode_result
-from hraft.simulation.random_commands import RandomCommands
+from hraft.simulation.nodes.random_commands import RandomCommands
 from tests.releases import RELEASES, unpack_source
 
 MODULES = ("hraft.limits", "hraft.kv.results", "hraft.kv.store")

@@ -1,0 +1,1 @@
+"""The subcommands for backups, and for the data directories of stopped nodes."""

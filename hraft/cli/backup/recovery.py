@@ -1,0 +1,269 @@
+"""Creates a new cluster from a data directory or a backup."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from dataclasses import dataclass, replace
+from time import time_ns
+from uuid import uuid4
+
+from hraft.cli.backup.data_directory import (
+    Contents,
+    ReadOnlyFileSystem,
+    State,
+    guess_cluster_id,
+    held,
+    is_of_an_application,
+    lines_of,
+    read_contents,
+    read_store,
+    shown_entry,
+    state_at,
+)
+from hraft.errors import DirectoryUnusable, FormatUnknown, LogCorrupted
+from hraft.kv.store import KeyValueStore
+from hraft.net.addresses import parse_advertised
+from hraft.raft.codec import new_entry
+from hraft.raft.node import bootstrap_save
+from hraft.raft.types import Entry, EntryId, EntryKind, HardState, Save, Snapshot
+from hraft.storage.directory import FORMATS, Identity, has_data, is_empty, make_directories, read_identity, write_identity
+from hraft.storage.files import LocalFileSystem
+from hraft.storage.storage import INDEX_NANOSECONDS, Storage, begin_cluster
+
+#: If the clock is behind, a new cluster continues at least this far ahead of the old one.
+NEW_CLUSTER_GAP_COUNT = 1_000_000_000
+#: A time in 2014, in units of INDEX_NANOSECONDS. Every clock that is set has passed it.
+_PAST_TIME = 2**47
+#: Revisions that were raised above the clock stay ahead of it by a multiple of this. The clock needs 178 years for one step.
+_LEAD_STEP_COUNT = 2**49
+
+
+# --- new cluster ------------------------------------------------------------------------------------
+
+
+def continue_at_time(store: KeyValueStore, last_index: int, now_nanoseconds: int) -> int:
+    """Prepare the state of an old cluster for a new one, and return the index after which its log begins.
+
+    The old cluster, or another one from any of its backups, may have used higher indexes and revisions than this state has. None
+    of them wrote faster than the clock, so both numbers continue at the present time. docs/recovery.md#limits-of-a-restore has
+    the exceptions.
+    """
+    time = now_nanoseconds // INDEX_NANOSECONDS
+    # A correct clock had passed this value when the state was saved.
+    passed_time = max(last_index, _PAST_TIME)
+    if time <= passed_time:
+        # Even a wrong clock makes two restores differ. The whole time as a gap would soon use up the numbers below 2**53.
+        gap_count = NEW_CLUSTER_GAP_COUNT + time % NEW_CLUSTER_GAP_COUNT
+        store.continue_as_new_cluster(gap_count)
+        return last_index + gap_count
+    # The lead is rounded up to whole steps, and does not depend on the present time. So the backups of a cluster, and those of
+    # the clusters restored from them, have the same lead, and the latest restore has the highest revisions.
+    steps_count = -((passed_time - store.revision) // _LEAD_STEP_COUNT)
+    store.continue_as_new_cluster(time + max(0, steps_count) * _LEAD_STEP_COUNT - store.revision)
+    return time
+
+
+def create_cluster(
+    directory: str,
+    store: KeyValueStore,
+    last: EntryId,
+    old_cluster_id: str,
+    node_id: str,
+    raft_address: str,
+    now: Callable[[], int] = time_ns,
+) -> Identity:
+    """Create a data directory with a new cluster, and this node as its only voter. `last` is the last entry of `store`.
+
+    Indexes and revisions continue at a much higher number. Changes `store`. Raises as `_new_cluster` does.
+    """
+    with _new_cluster(directory, old_cluster_id, node_id) as (path, identity):
+        index = continue_at_time(store, last.index, now())
+        term, voters = max(1, last.term), {node_id: raft_address}
+        begin_cluster(LocalFileSystem(), path, identity.cluster_id, index, voters, store.snapshot(), term)
+    return identity
+
+
+def _copy_application(directory: str, contents: Contents, raft_address: str) -> Identity:
+    """Create a new cluster with the snapshot and the later commands of an application, which only that can apply."""
+    old, snapshot, files = contents.identity, contents.newest, LocalFileSystem()
+    # The old configurations would bring the old members back.
+    entries = [
+        entry if entry.kind is EntryKind.COMMAND else new_entry(entry.index, entry.term, EntryKind.NOOP)
+        for entry in contents.entries_after(snapshot)
+    ]
+    with _new_cluster(directory, old.cluster_id, old.node_id) as (path, identity):
+        if snapshot is None:
+            entries[:1] = bootstrap_save(old.node_id, raft_address).entries
+        else:
+            with lines_of(contents, snapshot) as lines:
+                voters = {old.node_id: raft_address}
+                begin_cluster(files, path, identity.cluster_id, snapshot.index, voters, lines, snapshot.term)
+        with closing(Storage(files, path, identity.cluster_id)) as storage:
+            storage.recover()
+            if entries:
+                storage.save(Save(0, HardState(entries[-1].term), None, tuple(entries)))
+    return identity
+
+
+@contextmanager
+def _new_cluster(directory: str, old_cluster_id: str, node_id: str) -> Iterator[tuple[str, Identity]]:
+    """Yield the path of an empty, locked data directory to fill, and its identity. Raises DirectoryUnusable if it contains data.
+
+    The new cluster has a new id, so that nodes of the old one cannot connect to it. The first half stays the same: it shows
+    clients that their leases are still valid (`hraft.http.messages.cluster_name`). node.json is written last, so no node starts
+    with an incomplete directory.
+    """
+    path = os.path.abspath(os.path.expanduser(directory))
+    check_empty(path)
+    files = LocalFileSystem()
+    if not os.path.isdir(path):
+        make_directories(path)
+    with held(path, to_change=True):
+        check_empty(path)
+        identity = Identity(old_cluster_id[:16] + uuid4().hex[:16], node_id, FORMATS[-1])
+        yield path, identity
+        # As a node does at startup: verify everything, and start the log after the snapshot.
+        storage = Storage(files, path, identity.cluster_id)
+        storage.recover()
+        storage.close()
+        write_identity(files, path, identity)
+
+
+def check_empty(path: str) -> None:
+    """Raise DirectoryUnusable if the directory contains files of a node."""
+    if os.path.exists(path) and not os.path.isdir(path):
+        raise DirectoryUnusable(f"{path} is not a directory; pass the path of a new directory")
+    if not is_empty(path):
+        raise DirectoryUnusable(f"{path} is not empty and is not overwritten; pass the path of a new directory")
+
+
+# --- recovery after a permanent loss of quorum ------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class Recovery:
+    """A planned recovery. `raft_address` is the advertised address of the node in the new cluster."""
+
+    contents: Contents
+    state: State
+    raft_address: str
+    #: Whether the data is that of an application with its own state machine. Then the store of `state` is empty.
+    is_application: bool
+
+    def sentences(self) -> tuple[str, ...]:
+        """Describe the consequences to the operator, who must confirm them."""
+        contents, state, identity = self.contents, self.state, self.contents.identity
+        members = state.configuration.members
+        others = [f"{each} at {members[each]}" for each in members if each != identity.node_id]
+        damage = contents.damage and contents.damage.problem
+        damage = f"; its log is damaged, and everything after the damage is ignored: {damage}" if damage else ""
+        missing = "; the log entries after a gap are ignored" if contents.gap else ""
+        missing += f"; later entries are lost, because {contents.lost_end}" if contents.lost_end else ""
+        keys = f"{state.store.count()} keys, revision {state.store.revision}"
+        if self.is_application:
+            keys = "with the state machine of an application"
+        has = f"up to entry {state.last.index} of term {state.last.term}, {keys}"
+        return (
+            f"node {identity.node_id} of cluster {identity.cluster_id} contains all entries {has}{damage}{missing}",
+            *(f"skipping the unsupported {shown_entry(entry)}" for entry in state.skipped),
+            *state.repairs,
+            f"other members in its configuration: {', '.join(others) or 'none'}",
+            f"writes acknowledged after entry {state.last.index} may be lost, and the last entries before it are kept even "
+            "if they were never acknowledged",
+            f"this creates a new cluster with a new id; its only member is {identity.node_id} at {self.raft_address}. The "
+            "other members cannot rejoin with their data: stop them, and let them join with empty directories",
+        )
+
+    def carry_out(self, directory: str) -> Identity:
+        """Create the new cluster in a new directory."""
+        state, old = self.state, self.contents.identity
+        if self.is_application:
+            return _copy_application(directory, self.contents, self.raft_address)
+        return create_cluster(directory, state.store, state.last, old.cluster_id, old.node_id, self.raft_address)
+
+
+def planned_recovery(
+    path: str, raft_address: str | None, skips_unsupported: bool = False, is_application: bool = False
+) -> Recovery:
+    """Plan the recovery of a directory. `is_application` only counts if it has no snapshot.
+
+    Raises DirectoryUnusable, FormatUnknown, LogCorrupted, Compacted or BadAddress.
+    """
+    is_known = _has_identity(path)
+    contents = read_contents(path, None if is_known else Identity(guess_cluster_id(path) or uuid4().hex, ""))
+    is_copied = is_of_an_application(contents)
+    if is_copied is None:
+        is_copied = is_application and bool(contents.entries_after(None))
+    state = _without_store(contents) if is_copied else state_at(contents)
+    if not is_known:
+        contents = replace(contents, identity=Identity(contents.identity.cluster_id, _own_id(path, state, raft_address)))
+    if state.skipped and not skips_unsupported:
+        raise FormatUnknown(
+            f"{path}: the log contains {len(state.skipped)} commands that this version does not support, so they would be "
+            "lost; use the later version that wrote them. For an application with its own state machine, pass --application. "
+            f"If they are mistakes of a program, pass --skip-unsupported. The first is the {shown_entry(state.skipped[0])}"
+        )
+    node_id = contents.identity.node_id
+    address = raft_address or state.configuration.members.get(node_id)
+    if address is None:
+        raise DirectoryUnusable(f"{path}: {node_id} was not a member at entry {state.last.index}; pass its address with --raddr")
+    return Recovery(contents, state, str(parse_advertised(address)), is_copied)
+
+
+def _without_store(contents: Contents) -> State:
+    """Return the last entry and the members of an application, with an empty store."""
+    snapshot = contents.newest
+    history: list[Snapshot | Entry] = [*filter(None, [snapshot]), *contents.entries_after(snapshot)]
+    configurations = [each.configuration for each in history if each.configuration is not None]
+    return State(KeyValueStore(), history[-1].id, configurations[-1], (), ())
+
+
+def _has_identity(path: str) -> bool:
+    """Return false if a directory has data, but its node.json is missing or damaged."""
+    try:
+        return read_identity(ReadOnlyFileSystem(), path) is not None or not has_data(path)
+    except LogCorrupted:
+        return False
+
+
+def _own_id(path: str, state: State, raft_address: str | None) -> str:
+    """Return the member that a directory without node.json belongs to: the only one, or the one at that address."""
+    members = state.configuration.members
+    candidates = [member for member, address in members.items() if len(members) == 1 or address == raft_address]
+    if not candidates:
+        listed = ", ".join(f"{address} for {member}" for member, address in members.items())
+        raise DirectoryUnusable(f"{path}/node.json is missing or damaged; pass the address of its member with --raddr: {listed}")
+    return candidates[0]
+
+
+# --- restoring a backup -----------------------------------------------------------------------------
+
+
+@dataclass(frozen=True, slots=True)
+class Restored:
+    """A restored backup. `cluster_id` is the id of the new cluster; the other fields describe the backup."""
+
+    cluster_id: str
+    backup_cluster_id: str
+    snapshot: Snapshot
+    keys_count: int
+    revision: int
+    users_count: int
+
+
+def restore(file: str, directory: str, node_id: str, raft_address: str, has_users: bool = True) -> Restored:
+    """Create a data directory from a backup, with its users if `has_users` is true.
+
+    Raises LogCorrupted or FormatUnknown for an invalid backup, DirectoryUnusable and BadAddress.
+    """
+    address = str(parse_advertised(raft_address))
+    check_empty(os.path.abspath(os.path.expanduser(directory)))
+    # Read and verify the whole backup before anything is created.
+    layout, store = read_store(file)
+    if not has_users:
+        store.users = {}
+    keys_count, revision, users_count = store.count(), store.revision, len(store.users)
+    identity = create_cluster(directory, store, layout.snapshot.id, layout.cluster_id, node_id, address)
+    return Restored(identity.cluster_id, layout.cluster_id, layout.snapshot, keys_count, revision, users_count)

@@ -1,0 +1,1 @@
+"""The subcommand that writes files for systemd, Kubernetes, Prometheus and Grafana."""

@@ -1,0 +1,99 @@
+"""The subcommand deploy kubernetes: prints a manifest from a template in `hraft/deploy/`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from importlib import resources
+from math import ceil
+from string import Template
+from typing import Final
+
+import click
+
+from hraft.cli.session import Session, offline, pass_session
+
+MANIFEST: Final = "kubernetes.yaml"
+RESTORE_MANIFEST: Final = "kubernetes-restore.yaml"
+
+
+def _matching(pattern: str, advice: str) -> Callable[[click.Context, click.Parameter, str | None], str | None]:
+    """Return a check for an option. No pattern allows a character that has a meaning inside the quotes of the templates."""
+
+    def check(context: click.Context, option: click.Parameter, value: str | None) -> str | None:
+        if value is not None and not re.fullmatch(pattern, value):
+            raise click.BadParameter(f"{value[:100]!r}: use {advice}")
+        return value
+
+    return check
+
+
+@click.command()
+@click.option(
+    "--image",
+    required=True,
+    callback=_matching(r"[A-Za-z0-9][A-Za-z0-9._:/@-]{0,511}", "the name of an image, such as registry.example/hraft:1"),
+    help="Image of hraft in your registry.",
+)
+@click.option(
+    "--name",
+    default="hraft",
+    show_default=True,
+    # Kubernetes appends 11 characters for a label of the pods, which can have 63.
+    callback=_matching(r"[a-z]([a-z0-9-]{0,50}[a-z0-9])?", "up to 52 small letters, digits and inner hyphens, a letter first"),
+    help="Name of the StatefulSet, and of the Service for clients.",
+)
+@click.option(
+    "--namespace",
+    default="default",
+    show_default=True,
+    callback=_matching(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?", "up to 63 small letters, digits and inner hyphens"),
+    help="Namespace of all objects.",
+)
+# With more, the first three pods could lose their volumes and start a new cluster while the others still have a majority.
+@click.option("--replicas", type=click.IntRange(3, 5), default=3, show_default=True, help="Number of nodes.")
+@click.option(
+    "--quota-mib",
+    type=click.IntRange(1, 1024 * 1024),
+    default=400,
+    show_default=True,
+    help="Quota of the store. The memory of the pods follows from it.",
+)
+@click.option(
+    "--size",
+    default="10Gi",
+    show_default=True,
+    callback=_matching(r"[1-9][0-9]{0,5}[GT]i?", "a whole number with Gi, Ti, G or T, such as 10Gi"),
+    help="Size of each volume. Allow ten times the quota.",
+)
+@click.option("--restore", is_flag=True, help="Instead, print the first volume and a pod for `hraft restore`.")
+@pass_session
+@offline
+def kubernetes(
+    session: Session, image: str, name: str, namespace: str, replicas: int, quota_mib: int, size: str, restore: bool
+) -> None:
+    """Print a manifest for `kubectl apply`.
+
+    It needs two Secrets, for TLS and users: see docs/kubernetes.md.
+    """
+    template = (resources.files("hraft") / "deploy" / (RESTORE_MANIFEST if restore else MANIFEST)).read_text("utf-8")
+    # Unlike `substitute`, this leaves the $(VARIABLES) of Kubernetes alone.
+    manifest = Template(template).safe_substitute(
+        image=image,
+        name=name,
+        namespace=namespace,
+        replicas_count=replicas,
+        quota_mib=quota_mib,
+        memory_mib=_memory_mib(quota_mib),
+        size=size,
+    )
+    if session.printing.is_json:
+        session.printing.document({"manifest": manifest})
+    else:
+        session.printing.raw(manifest.encode())
+
+
+def _memory_mib(quota_mib: int) -> int:
+    """Return the memory with which a quota is safe: the inverse of `hraft.server.memory_limit.MemoryShares.quota_bytes`."""
+    needed_mib = 3 * quota_mib + 160
+    return max(400, needed_mib + min(ceil(needed_mib / 2), 1024))

@@ -1,0 +1,113 @@
+"""The subcommand lease."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from hraft.cli.duration_options import WholeSeconds
+from hraft.cli.printing import field, shown
+from hraft.cli.session import Session, pass_session
+from hraft.client.client import Client
+from hraft.client.errors import LeaseLost
+from hraft.client.recipes.leases import Lease
+
+_id = click.argument("lease", type=click.IntRange(min=1))
+
+
+@click.group()
+def lease() -> None:
+    """Manage leases. When a lease expires, its keys are deleted."""
+
+
+@lease.command()
+@click.argument("ttl", type=WholeSeconds(min=1))
+@pass_session
+def grant(session: Session, ttl: int) -> None:
+    """Grant a lease for TTL, such as 60 or 5m, and print its id."""
+
+    async def body(client: Client) -> Any:
+        return await client.lease(ttl)
+
+    granted = session.run(body)
+    if session.printing.is_json:
+        session.printing.document({"id": granted.id, "ttl": granted.ttl_seconds})
+    else:
+        session.printing.line(str(granted.id))
+
+
+@lease.command()
+@_id
+@click.option("--once", is_flag=True, help="Renew the lease once and exit.")
+@pass_session
+def keep(session: Session, lease: int, once: bool) -> None:
+    """Renew LEASE until Ctrl-C; exit code 6 if it has expired."""
+
+    async def body(client: Client) -> None:
+        asked_at = session.caller.driver.seconds()
+        times = await client.renew(lease)
+        _print_times(session, times)
+        if not once:
+            await Lease(client, lease, times.ttl_seconds, asked_at).start_keepalive().ended()
+            raise LeaseLost(f"lease {lease} has expired")
+
+    session.run(body)
+
+
+@lease.command()
+@_id
+@pass_session
+def show(session: Session, lease: int) -> None:
+    """Show the remaining lifetime of LEASE and its keys."""
+
+    async def body(client: Client) -> Any:
+        return await client.lease_times(lease)
+
+    times = session.run(body)
+    _print_times(session, times)
+    if not session.printing.is_json:
+        for key in times.keys:
+            session.printing.line(shown(key))
+
+
+@lease.command("ls")
+@pass_session
+def list_leases(session: Session) -> None:
+    """List all leases."""
+
+    async def body(client: Client) -> Any:
+        return await client.leases()
+
+    found = session.run(body)
+    if session.printing.is_json:
+        for each in found:
+            session.printing.document({"id": each.lease, "ttl": each.ttl_seconds, "keys_count": each.keys_count})
+    elif found:
+        rows = [(str(each.lease), f"{each.ttl_seconds:g}", str(each.keys_count)) for each in found]
+        session.printing.table(("LEASE", "TTL", "KEYS"), rows)
+
+
+@lease.command()
+@_id
+@pass_session
+def revoke(session: Session, lease: int) -> None:
+    """Revoke LEASE and delete its keys."""
+
+    async def body(client: Client) -> Any:
+        return await client.revoke(lease)
+
+    result = session.run(body)
+    if session.printing.is_json:
+        session.printing.document({"deleted": result.deleted_count, "revision": result.revision})
+    elif session.printing.is_terminal:
+        session.printing.line(f"deleted {result.deleted_count} keys")
+
+
+def _print_times(session: Session, times: Any) -> None:
+    if session.printing.is_json:
+        keys = [field("key", key) for key in times.keys]
+        fields = {"id": times.lease, "ttl": times.ttl_seconds, "remaining": times.remaining_seconds, "keys": keys}
+        session.printing.document(fields)
+    else:
+        session.printing.line(f"lease {times.lease}: {times.remaining_seconds:.1f} of {times.ttl_seconds:g} s remaining")

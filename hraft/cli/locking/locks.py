@@ -1,0 +1,405 @@
+"""The subcommands lock and elect, and `Child`, which runs a command only while a lease is valid.
+
+The command stays in the process group of `hraft`. So Ctrl-C, Ctrl-Z, pipes and reading from the terminal work as without `hraft`.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from collections.abc import Callable, Mapping
+from functools import partial
+from threading import Thread, get_ident
+from typing import Any
+
+import click
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.interfaces import IDelayedCall
+
+from hraft import limits
+from hraft.cli import processes
+from hraft.cli.duration_options import Seconds, WholeSeconds
+from hraft.cli.locking.lock_holders import break_lock, show_locks
+from hraft.cli.printing import complain, field, shown
+from hraft.cli.session import Session, bytes_of, pass_session
+from hraft.client.client import Client
+from hraft.client.errors import LockLost
+from hraft.client.recipes.locks import Incumbent, Lock, this_program
+from hraft.client.transactions import Fence
+
+#: How often the processes are checked while they end.
+_LOOK_SECONDS = 0.05
+#: Without news of the lease, SIGTERM is sent when this part of its time is left, and SIGKILL when that part is left.
+_TERMINATE_PART, _KILL_PART = 1 / 5, 1 / 10
+#: Python ignores these from its start on. The command must not inherit that.
+_IGNORED_BY_PYTHON = tuple(getattr(signal, name) for name in ("SIGPIPE", "SIGXFSZ") if hasattr(signal, name))
+#: Sent by the terminal to the whole process group.
+_KEYS = frozenset(getattr(signal, name) for name in ("SIGINT", "SIGQUIT") if hasattr(signal, name))
+
+
+class Child:
+    """One command. It inherits stdin, stdout, stderr and ignored signals, so that `nohup` holds for it, too.
+
+    On Linux all its descendants end with it; elsewhere only the command itself.
+    """
+
+    def __init__(
+        self,
+        reactor: Any,
+        command: tuple[str, ...],
+        environment: Mapping[str, str],
+        ttl_seconds: float,
+        remaining_seconds: Callable[[], float],
+    ) -> None:
+        """Start the command. `remaining_seconds()` returns how long the lease is certainly valid, out of `ttl_seconds`.
+
+        Raises OSError if the command cannot be executed.
+        """
+        #: Whether it was ended because of the lease.
+        self.is_lost = False
+        self._reactor = reactor
+        self._ttl_seconds = ttl_seconds
+        self._remaining_seconds = remaining_seconds
+        self._code: int | None = None
+        self._kill_at_seconds: float | None = None
+        self._timer: IDelayedCall | None = None
+        self._waiting: list[Deferred[int]] = []
+        processes.adopt_orphans()
+        # With a handler, this process stops only when the command has stopped. Otherwise a command that ignores Ctrl-Z would
+        # continue while the lease is not renewed.
+        for number in (signal.SIGTSTP, signal.SIGTTIN):
+            if signal.getsignal(number) == signal.SIG_DFL:
+                signal.signal(number, lambda *_: None)
+        # Twisted's spawnProcess would reset ignored signals.
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, ()) - _KEYS
+        self._pid = processes.start_program(
+            lambda words: os.posix_spawnp(words[0], words, environment, setsigmask=mask, setsigdef=_IGNORED_BY_PYTHON), command
+        )
+        self._reaper = processes.start_reaper(self._reaped)
+        self._watch_lease()
+
+    async def ended(self) -> int:
+        """Wait for the end, and return the exit code as a shell does. Cancelling this ends all processes first."""
+        try:
+            return await self._end()
+        except CancelledError:
+            self.terminate()
+            await self._end()
+            raise
+
+    def _end(self) -> Deferred[int]:
+        end: Deferred[int] = Deferred()
+        self._waiting.append(end)
+        return end
+
+    def terminate(self) -> None:
+        """Send SIGTERM to all processes, and SIGKILL to those that remain after the grace period."""
+        if self._kill_at_seconds is None:
+            self._kill_at_seconds = self._reactor.seconds() + processes.GRACE_SECONDS
+            self._signal_all(signal.SIGTERM)
+            self._signal_all(signal.SIGCONT)  # A stopped process handles no signal.
+            self._look()
+
+    def lose(self) -> None:
+        """Kill all processes at once: another holder may have entered."""
+        self.is_lost = True
+        self._kill_at_seconds = self._reactor.seconds()
+        self._look()
+
+    # --- the lease -------------------------------------------------------------------------------
+
+    def _watch_lease(self) -> None:
+        """End the command in time if the lease is not renewed."""
+        spare_seconds = self._remaining_seconds() - self._ttl_seconds * _TERMINATE_PART
+        if spare_seconds > 0:
+            self._schedule(spare_seconds, self._watch_lease)
+        else:
+            self.is_lost = True
+            self.terminate()
+
+    def _look(self) -> None:
+        """Check regularly whether to kill the processes, until all have ended."""
+        assert self._kill_at_seconds is not None
+        is_expiring = self._remaining_seconds() <= self._ttl_seconds * _KILL_PART
+        if is_expiring or self._reactor.seconds() >= self._kill_at_seconds:
+            self._signal_all(signal.SIGKILL)
+        # Not by the list of descendants: /proc can lack a process whose parent ends meanwhile.
+        if self._code is None or self._reaper.is_alive():
+            self._schedule(_LOOK_SECONDS, self._look)
+        else:
+            self._finish(self._code)
+
+    def _schedule(self, seconds: float, function: Callable[[], None]) -> None:
+        self._cancel_timer()
+        self._timer = self._reactor.callLater(seconds, function)
+
+    def _cancel_timer(self) -> None:
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()
+
+    # --- processes -------------------------------------------------------------------------------
+
+    def _signal_all(self, number: signal.Signals) -> None:
+        processes.signal_all(number, self._pid if self._code is None else None)
+
+    def _reaped(self, pid: int, status: int) -> None:
+        """In the thread of the reaper, which also waits for adopted orphans."""
+        if pid == self._pid:
+            self._reactor.callFromThread(self._stopped if os.WIFSTOPPED(status) else self._exited, status)
+
+    def _exited(self, status: int) -> None:
+        code = os.waitstatus_to_exitcode(status)
+        self._code = processes.shell_code(code)
+        if code < 0:
+            # The command was killed, so it could not end its child processes.
+            self.terminate()
+        elif self._kill_at_seconds is None:
+            self._finish(self._code)
+
+    def _finish(self, code: int) -> None:
+        self._cancel_timer()
+        waiting, self._waiting = self._waiting, []
+        for each in waiting:
+            if not each.called:
+                each.callback(code)
+
+    def _stopped(self, _: int) -> None:
+        """Stop as well, so that the shell notices, until the shell continues the whole job.
+
+        Nothing may run meanwhile, since the lease is not renewed. Without a terminal there is no such shell: the lock stays held.
+        """
+        if self._kill_at_seconds is not None or not _has_terminal():
+            return
+        self._signal_all(signal.SIGSTOP)
+        handler = signal.signal(signal.SIGTSTP, signal.SIG_DFL)
+        # To this thread, so that it takes effect before the next line.
+        signal.pthread_kill(get_ident(), signal.SIGTSTP)
+        signal.signal(signal.SIGTSTP, handler)
+        if self._remaining_seconds() > self._ttl_seconds * _KILL_PART:
+            self._signal_all(signal.SIGCONT)
+        else:
+            self.lose()
+
+
+def leave_keys_to_child(is_running: Callable[[], bool], end: Callable[[int], None]) -> None:
+    """Call `end(number)` for SIGINT and SIGQUIT, except for Ctrl-C and Ctrl-\\ while a command is running.
+
+    The terminal sends those to the command, too, which decides what they mean: an interactive shell goes on. To be called before
+    the first request, which may start threads: the signals are blocked in this thread and those that it starts from now on.
+    Without sigwaitinfo (macOS) nothing is changed.
+    """
+    numbers = {number for number in _KEYS if signal.getsignal(number) != signal.SIG_IGN}
+    if not numbers or not hasattr(signal, "sigwaitinfo"):
+        return
+
+    def wait() -> None:
+        while True:
+            found = signal.sigwaitinfo(numbers)
+            is_from_terminal = found.si_code > 0
+            if not (is_from_terminal and is_running()):
+                end(found.si_signo)
+
+    signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
+    Thread(target=wait, daemon=True).start()
+
+
+def _has_terminal() -> bool:
+    """Whether this process has a controlling terminal."""
+    try:
+        os.close(os.open("/dev/tty", os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC))
+    except OSError:
+        return False
+    return True
+
+
+# --- lock and elect ---------------------------------------------------------------------------------
+
+
+ttl_option = click.option(
+    "--ttl",
+    type=WholeSeconds(min=1),
+    default=limits.CLIENT_LEASE_TTL_SECONDS,
+    show_default=True,
+    help="Lifetime of the lock in seconds if this program fails.",
+)
+wait_option = click.option(
+    "--wait", "wait_seconds", type=Seconds(min=0), help="Seconds to wait for the lock; 0 means a single attempt."
+)
+
+
+class Locking(click.Command):
+    """A command line that ends with another one: `hraft lock --ttl 5 NAME sh -e SCRIPT` means `... NAME -- sh -e SCRIPT`."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Insert `--` before COMMAND if it is missing, because the options after it belong to COMMAND."""
+        with_value = {name for each in self.params if isinstance(each, click.Option) and not each.is_flag for name in each.opts}
+        has_name, position = False, 0
+        while position < len(args) and args[position] != "--":
+            if args[position] in with_value:
+                position += 1
+            elif not args[position].startswith("-"):
+                if has_name:
+                    return super().parse_args(ctx, [*args[:position], "--", *args[position:]])
+                has_name = True
+            position += 1
+        return super().parse_args(ctx, args)
+
+
+@click.command(cls=Locking)
+@click.argument("name", required=False)
+@click.argument("command", nargs=-1, type=click.UNPROCESSED)
+@ttl_option
+@wait_option
+@click.option(
+    "--limit",
+    type=click.IntRange(1, limits.LOCK_HOLDERS_COUNT),
+    default=1,
+    show_default=True,
+    help="Number of holders at a time. All of them must pass the same one.",
+)
+@click.option("--description", default="", help="What others see, instead of the name of the program.")
+@click.option("--show", "is_shown", is_flag=True, help="Print who holds the lock, or list all locks without NAME.")
+@click.option("--break", "is_broken", is_flag=True, help="Take the lock away from its holders, after a question for each.")
+@click.option("--yes", "is_agreed", is_flag=True, help="Answer the question of --break.")
+@pass_session
+def lock(
+    session: Session,
+    name: str | None,
+    command: tuple[str, ...],
+    ttl: int,
+    wait_seconds: float | None,
+    limit: int,
+    description: str,
+    is_shown: bool,
+    is_broken: bool,
+    is_agreed: bool,
+) -> None:
+    """Hold the lock NAME while COMMAND runs (hraft lock NAME -- COMMAND ...), or until Ctrl-C without a command.
+
+    The exit code is that of the command; 1 if the lock was not acquired in time; 6 if it was lost. The command and its child
+    processes are stopped before the lock can expire, and when this program receives a signal. HRAFT_FENCE contains the fencing
+    token, which increases with each holder, and HRAFT_FENCE_KEY the key of the lock.
+    """
+    if is_shown or is_broken:
+        if command or (is_shown and is_broken):
+            raise click.UsageError("--show and --break take a NAME and nothing else")
+        if is_shown:
+            show_locks(session, name)
+            return
+    if name is None:
+        raise click.UsageError("pass the NAME of the lock")
+    if is_broken:
+        break_lock(session, name, is_agreed)
+        return
+    from hraft.cli.reactor import run_in_reactor
+
+    runner = CommandRunner(command) if command else None
+
+    async def body(client: Client) -> int:
+        if runner is not None:
+            runner.prepare()
+        held = client.lock(bytes_of(name), ttl_seconds=ttl, limit=limit)
+        held._describe = partial(this_program, description, command[0] if command else "")
+        if not session.printing.is_json:
+            held._tell = lambda text: complain(f"hraft: {text}")
+        fence = await held.acquire(wait_seconds)
+        try:
+            if runner is None:
+                lost: Deferred[None] = Deferred()
+                held.on_lost(lambda: lost.callback(None))
+                _say_fence(session, fence)
+                await lost
+            elif (code := await runner.run(held)) is not None:
+                return code
+            raise LockLost(f"lost the lock {name!r}")
+        finally:
+            await held.release()
+
+    sys.exit(session.run(body, run_in_reactor))
+
+
+class CommandRunner:
+    """Runs a command while a lock is held. Raises UsageError if it cannot be run."""
+
+    def __init__(self, command: tuple[str, ...]) -> None:
+        if not hasattr(os, "posix_spawnp"):
+            raise click.UsageError("this system cannot stop a command in time when its lock is lost; use Linux, macOS or WSL")
+        processes.check_program(command)
+        self._command = command
+        self._is_started = False
+
+    def prepare(self) -> None:
+        """Take over the signals of the terminal. Call this before the first request."""
+        from hraft.cli.reactor import end
+
+        leave_keys_to_child(lambda: self._is_started, end)
+
+    async def run(self, held: Lock, **variables: str) -> int | None:
+        """Return the exit code of the command, or None if it was ended because of the lock."""
+        from twisted.internet import reactor
+
+        fence, lease = held.fence, held.lease
+        environment = {**os.environ, "HRAFT_FENCE": str(fence.revision), "HRAFT_FENCE_KEY": shown(fence.key), **variables}
+        # Before the start, since the command can already handle Ctrl-C while Child() has not returned.
+        self._is_started = True
+        child = Child(reactor, self._command, environment, lease.ttl_seconds, lambda: lease.remaining_seconds)
+        held.on_lost(child.lose)
+        code = await child.ended()
+        return None if child.is_lost else code
+
+
+@click.command()
+@click.argument("name")
+@click.argument("value", required=False)
+@click.option("--observe", is_flag=True, help="Do not become a candidate; print the leader, now and after each change.")
+@ttl_option
+@wait_option
+@pass_session
+def elect(session: Session, name: str, value: str | None, observe: bool, ttl: int, wait_seconds: float | None) -> None:
+    """Join the election NAME. After winning, publish VALUE and lead until Ctrl-C; exit code 6 if leadership is lost."""
+    if observe == (value is not None):
+        raise click.UsageError("pass either a VALUE to become a candidate, or --observe")
+
+    async def stand(client: Client) -> None:
+        election = client.elect(bytes_of(name), ttl_seconds=ttl)
+        fence = await election.campaign(bytes_of(value or ""), wait_seconds)
+        try:
+            _say_fence(session, fence)
+            lost: Deferred[None] = Deferred()
+            election.on_lost(lambda: lost.callback(None))
+            await lost
+            raise LockLost(f"lost the election {name!r}")
+        finally:
+            await election.resign()
+
+    async def look(client: Client) -> None:
+        async with client.elect(bytes_of(name)).observe() as seen:
+            async for incumbent in seen:
+                _say_incumbent(session, incumbent)
+
+    if observe:
+        session.run(look)
+    else:
+        from hraft.cli.reactor import run_in_reactor
+
+        session.run(stand, run_in_reactor)
+
+
+def _say_fence(session: Session, fence: Fence) -> None:
+    if session.printing.is_json:
+        session.printing.document({**field("key", fence.key), "fence": fence.revision})
+    else:
+        session.printing.line(f"acquired, with fencing token {fence.revision}")
+
+
+def _say_incumbent(session: Session, incumbent: Incumbent | None) -> None:
+    if session.printing.is_json:
+        fields: dict[str, Any] = {"value": None, "fence": None}
+        if incumbent is not None:
+            fields = {**field("value", incumbent.value), "fence": incumbent.fence.revision}
+        session.printing.document(fields)
+    else:
+        session.printing.line(
+            "no leader" if incumbent is None else f"{shown(incumbent.value)} (fencing token {incumbent.fence.revision})"
+        )

@@ -1,0 +1,101 @@
+"""The subcommand once: run a command once for each period in the whole cluster (`hraft.client.recipes.once`)."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Callable
+from datetime import datetime, timezone
+from functools import partial
+
+import click
+
+from hraft.cli.duration_options import Seconds
+from hraft.cli.locking.locks import CommandRunner, Locking, ttl_option
+from hraft.cli.printing import complain
+from hraft.cli.reactor import run_in_reactor
+from hraft.cli.session import Session, bytes_of, pass_session
+from hraft.client.client import Client
+from hraft.client.errors import LockLost
+from hraft.client.recipes.locks import this_program
+from hraft.client.recipes.once import JobRun, check_period
+from hraft.durations import parse_whole_seconds
+
+_LONGEST_INTERVAL_SECONDS = 99_999 * 7 * 86_400
+#: The first Monday of Unix time.
+_MONDAY_SECONDS = 4 * 86_400
+
+
+def present_period(every: str, now: Callable[[], float] = time.time) -> str:
+    """Return the beginning of the interval, such as "1d", that contains the present Unix time. Raises ValueError."""
+    try:
+        interval_seconds = 0 if ":" in every else parse_whole_seconds(every)  # 03:00 looks like a time of day.
+    except ValueError:
+        interval_seconds = 0
+    if not 0 < interval_seconds <= _LONGEST_INTERVAL_SECONDS:
+        raise ValueError(f"{every[:40]!r} is not an interval: write a number and one of s, m, h, d and w, as in 15m or 1d")
+    now_seconds = int(now())
+    start_seconds = now_seconds - (now_seconds - (_MONDAY_SECONDS if "w" in every.lower() else 0)) % interval_seconds
+    return f"{datetime.fromtimestamp(start_seconds, timezone.utc):%Y-%m-%dT%H:%M:%SZ}"
+
+
+@click.command(cls=Locking)
+@click.argument("job")
+@click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
+@click.option("--every", metavar="INTERVAL", help="Length of the periods in UTC, such as 15m, 1h, 1d or 1w.")
+@click.option("--period", metavar="TEXT", help="The period itself, such as 2027-03 or release-42.")
+@ttl_option
+@click.option("--wait", "wait_seconds", type=Seconds(min=0), help="Seconds to wait while another machine runs the job.")
+@pass_session
+def once(
+    session: Session,
+    job: str,
+    command: tuple[str, ...],
+    every: str | None,
+    period: str | None,
+    ttl: int,
+    wait_seconds: float | None,
+) -> None:
+    """Run COMMAND unless JOB is done for this period or a later one (hraft once JOB --every 1d -- COMMAND ...).
+
+    A period is done when COMMAND has ended with 0. Meanwhile other machines wait, and one of them takes over if it fails or its
+    machine dies, even if that happens after its work. The exit code is 0 if the period was done already; otherwise as for `hraft
+    lock`. HRAFT_PERIOD contains the period.
+    """
+    if (every is None) == (period is None):
+        raise click.UsageError("pass either --every, such as --every 1d, or --period")
+    if not job:
+        raise click.UsageError("the name of the JOB must not be empty")
+    try:
+        wanted = check_period(period or "") if every is None else present_period(every)
+    except ValueError as error:
+        raise click.UsageError(str(error)) from error
+    runner = CommandRunner(command)
+
+    def tell(text: str, is_usual: bool = True) -> None:
+        # Cron sends a mail for any output.
+        if not session.printing.is_json and (sys.stderr.isatty() or not is_usual):
+            complain(f"hraft: {text}")
+
+    async def body(client: Client) -> int:
+        runner.prepare()
+        run = JobRun(client, bytes_of(job), wanted, ttl, wait_seconds)
+        run._lock._describe = partial(this_program, wanted, command[0])
+        run._lock._tell = tell
+        run._tell = partial(tell, is_usual=False)
+        if not await run.__aenter__():
+            if run._latest == wanted:
+                tell(f"the period {wanted!r} of {job!r} is done already")
+            else:
+                tell(f"skipped the period {wanted!r} of {job!r}, because {run._latest!r} is done already", is_usual=False)
+            return 0
+        code = None
+        try:
+            code = await runner.run(run._lock, HRAFT_PERIOD=wanted)
+        finally:
+            await run._finish(has_succeeded=code == 0)
+        if code is None:
+            raise LockLost(f"lost the lock of the job {job!r}: the period {wanted!r} is not marked as done, and may run again")
+        return code
+
+    sys.exit(session.run(body, run_in_reactor))

@@ -1,0 +1,1 @@
+"""The subcommands that run nodes, and that inspect and change a cluster."""

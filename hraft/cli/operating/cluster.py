@@ -1,0 +1,430 @@
+"""The subcommands status, members and transfer."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from threading import Thread
+from typing import Any, TypeVar
+
+import click
+
+from hraft.cli.duration_options import Seconds
+from hraft.cli.operating.unreached_members import has_quorum, indirect, is_fresh, is_online, statuses_behind, with_contacts
+from hraft.cli.printing import complain, mebibytes, shown
+from hraft.cli.session import (
+    CHECK_ENDPOINTS,
+    UNAVAILABLE,
+    UNKNOWN,
+    Session,
+    listed_urls,
+    pass_session,
+    view_at,
+)
+from hraft.client.client import Client
+from hraft.client.drivers.blocking import run
+from hraft.client.errors import ClientError, Forbidden, LoginNeeded, Refused
+from hraft.client.results import ClusterView, Member
+from hraft.net.addresses import url_of
+
+T = TypeVar("T")
+
+
+async def leaders_view(client: Client, session: Session) -> tuple[ClusterView, str]:
+    """Return the leader's view of the cluster, or that of another node if the leader does not respond, and the URL that sent it.
+
+    Only the leader has the progress of all members, and the members that a removed node reports may be outdated, like its
+    opinion that there is no leader. Raises the errors of the client if no node responds.
+    """
+    first = await client.cluster()
+    first_url = session.caller.last_url
+    if is_fresh(first):
+        return first, first_url
+    # The node has just requested the progress from the leader, whose own address may only work between nodes.
+    again = None if first.leader_id is None else await view_at(client, first_url)
+    if again is not None and is_fresh(again) and again.cluster_id == first.cluster_id:
+        return again, first_url
+    views: dict[str | None, ClusterView | None] = {first_url: first} if first.leader_id is None else {}
+
+    async def view_of(url: str | None) -> ClusterView | None:
+        # Once for each node, because one that does not respond takes seconds.
+        if url not in views:
+            views[url] = await view_at(client, url)
+        return views[url]
+
+    for url in (_leader_url(first), *listed_urls(session)):
+        view = await view_of(url)
+        if view is not None and not is_fresh(view) and _leader_url(view) is not None:
+            url = _leader_url(view)
+            view = await view_of(url)
+        if url is not None and view is not None and is_fresh(view) and view.cluster_id == first.cluster_id:
+            return view, url
+    others = [(view, url) for url, view in views.items() if url and view is not None and view.cluster_id == first.cluster_id]
+    latest, latest_url = max([(first, first_url), *others], key=lambda each: (each[0].term, each[0].leader_id is not None))
+    return await with_contacts(client, session.caller, latest_url, latest), latest_url
+
+
+def _leader_url(view: ClusterView) -> str | None:
+    return next((url_of(member.http_address) for member in view.members if member.is_leader and member.http_address), None)
+
+
+#: A node that has not responded to `status` and `members` for this time is reported as unreachable.
+_NODE_TIMEOUT_SECONDS = 3.0
+
+
+# --- status -----------------------------------------------------------------------------------------
+
+
+@click.command()
+@click.option("--follow", "-f", is_flag=True, help="Repeat until interrupted with Ctrl-C.")
+@click.option("--interval", "interval_seconds", type=Seconds(min=0.1), default=1.0, show_default=True)
+@pass_session
+def status(session: Session, follow: bool, interval_seconds: float) -> None:
+    """Show the status that each node reports; exit code 3 if a member is offline or the cluster has no leader."""
+
+    async def on_and_on(client: Client) -> None:
+        while True:
+            nodes, clusters = await _look(client, session)
+            if session.printing.is_terminal and not session.printing.is_json:
+                click.clear()
+            _print(session, nodes, clusters)
+            await session.caller.closed.wait(interval_seconds)
+
+    async def once(client: Client) -> tuple[list[dict[str, Any]], set[str]]:
+        return await _look(client, session)
+
+    # Nodes that do not respond are part of the result, so waiting for them is pointless.
+    session.node_timeout_seconds = _NODE_TIMEOUT_SECONDS
+    session.timeout_seconds = min(session.timeout_seconds, _NODE_TIMEOUT_SECONDS)
+    if follow:
+        session.run(on_and_on)
+        return
+    nodes, clusters = session.run(once)
+    _print(session, nodes, clusters)
+    if len(clusters) > 1 or not all(node["online"] and node["leader"] for node in nodes if node["online"] is not None):
+        raise SystemExit(UNAVAILABLE)
+
+
+async def _look(client: Client, session: Session) -> tuple[list[dict[str, Any]], set[str]]:
+    """Return the status of all members, and the clusters behind the endpoints; without a cluster view, those of the endpoints."""
+    urls = listed_urls(session)
+    try:
+        view, view_url = await leaders_view(client, session)
+    except (LoginNeeded, Forbidden):
+        # Authentication failed. Other nodes would return the same error.
+        raise
+    except ClientError:
+        nodes = _with_lags(list(_ask_all(client, {url: url for url in sorted(urls)}, None).values()))
+        return [{**node, "voter": None, "online": "error" not in node} for node in nodes], set()
+    members = {member.node_id: member for member in sorted(view.members, key=lambda member: member.node_id)}
+    addresses = {name: url_of(member.http_address) for name, member in members.items() if member.http_address}
+    answers = _ask_all(client, addresses, view.cluster_id)
+    answers.update({name: {"id": name, "error": "its HTTP address is unknown"} for name in members if name not in addresses})
+    clusters = {view.cluster_id}
+    for url in indirect(urls, view):
+        for told in await statuses_behind(session.caller, url, view):
+            clusters.add(told["cluster_id"])
+            name = told["me"]["id"]
+            if told["cluster_id"] == view.cluster_id and "error" in answers.get(name, ()):
+                answers[name] = _node(told)
+    unreached = [name for name, node in answers.items() if "error" in node]
+    if unreached:
+        view = await with_contacts(client, session.caller, view_url, view, unreached)
+    for member in view.members:
+        if member.node_id in unreached and is_online(member):
+            role = "leader" if member.is_leader else "follower"
+            answers[member.node_id].update(role=role, term=view.term, leader=view.leader_id, lag=member.lag_count)
+    nodes = _with_lags([{**node, "voter": members[name].is_voter, "online": "role" in node} for name, node in answers.items()])
+    if _has_unreported_quorum(nodes, view):
+        nodes = [{**node, "online": node["online"] or None} for node in nodes]
+    return nodes, clusters
+
+
+def _has_unreported_quorum(nodes: list[dict[str, Any]], view: ClusterView) -> bool:
+    """Return whether unreached voters must be online, but it is unknown which: a follower of hraft 0.2 has no contacts."""
+    if any(member.last_contact_seconds is not None for member in view.members):
+        return False
+    reached = [node for node in nodes if node["online"]]
+    is_minority = 2 * sum(node["voter"] for node in reached) <= sum(node["voter"] for node in nodes)
+    return is_minority and any(node["version"].startswith("0.2.") and has_quorum(node) for node in reached)
+
+
+def _ask_all(client: Client, urls: dict[str, str], cluster_id: str | None) -> dict[str, dict[str, Any]]:
+    """Request the status of these nodes in parallel. With `cluster_id`, they are members, and `urls` has their names."""
+    answers: dict[str, dict[str, Any]] = {}
+
+    def ask(name: str, url: str) -> None:
+        answers[name] = run(_ask(client, name, url, cluster_id))
+
+    threads = [Thread(target=ask, args=each, daemon=True) for each in urls.items()]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    return {name: answers[name] for name in urls}
+
+
+async def _ask(client: Client, name: str, url: str, cluster_id: str | None) -> dict[str, Any]:
+    try:
+        told = await client.status(url)
+        if cluster_id is not None and told.get("cluster_id", cluster_id) != cluster_id:
+            return {"id": name, "error": f"a node of another cluster responds at {url}"}
+        if cluster_id is not None and told["me"]["id"] != name:
+            return {"id": name, "error": f"{told['me']['id']} responds at {url}"}
+        return _node(told)
+    except (KeyError, TypeError) as error:
+        return {"id": name, "error": f"its response is not the status of a node ({type(error).__name__}: {error})"}
+    except ClientError as error:
+        return {"id": name, "error": " ".join(str(error).removeprefix(f"{name}: ").split()) or repr(error)}
+
+
+def _node(told: dict[str, Any]) -> dict[str, Any]:
+    return {
+        "id": told["me"]["id"],
+        "role": told["role"] if told.get("removed_index") is None else "removed",
+        "term": told["term"],
+        "leader": told["leader"]["id"],
+        "commit_index": told["commit_index"],
+        "applied_index": told["applied_index"],
+        "snapshot_index": told["snapshot_index"],
+        # An application with its own state machine has neither.
+        "revision": told.get("revision"),
+        "keys_count": told.get("keys_count"),
+        "age_ms": told["age_ms"],
+        "version": told["version"],
+        "feature_level": told.get("feature_level", 0),
+        "upgrade_waits_for": told.get("upgrade_waits_for", []),
+        "backups": told.get("backups"),
+        "disk": told.get("disk"),
+        "alarms": told.get("alarms", []),
+    }
+
+
+_COLUMNS = ("ID", "ROLE", "TERM", "LEADER", "COMMITTED", "APPLIED", "LAG", "REVISION", "KEYS", "AGE", "FREE DISK", "VERSION")
+#: The most important ones first, because the last ones are omitted on a narrow terminal.
+_TERMINAL_COLUMNS = ("ID", "ROLE", "TERM", "LAG", "KEYS", "FREE DISK", "REVISION", "VERSION")
+_UNREACHABLE = "unreachable"
+#: What is reported about a member that has not responded, by whether it is online.
+_UNREACHED = {
+    True: "is online, but this command cannot reach it",
+    None: "may be online, but this command cannot reach it",
+    False: "is unreachable",
+}
+_COLOURS = {"leader": "green", _UNREACHABLE: "red", "removed": "yellow"}
+
+
+def _status_rows(nodes: list[dict[str, Any]], columns: tuple[str, ...]) -> list[list[str]]:
+    rows = [dict(zip(_COLUMNS, _status_row(node), strict=True)) for node in nodes]
+    return [[row[column] for column in columns] for row in rows]
+
+
+def _colour_of(row: Sequence[str]) -> str | None:
+    return _COLOURS.get(row[1])
+
+
+def _print(session: Session, nodes: list[dict[str, Any]], clusters: set[str]) -> None:
+    if len(clusters) > 1:
+        names = shown(", ".join(sorted(clusters)).encode())
+        detail = f"the endpoints lead to {len(clusters)} clusters: {names}; check them, and the nodes of a load balancer"
+        complain(json.dumps({"error": "two_clusters", "detail": detail}) if session.printing.is_json else f"hraft: {detail}")
+    if session.printing.is_json:
+        for node in nodes:
+            session.printing.document(node)
+        return
+    columns = _TERMINAL_COLUMNS if session.printing.is_terminal else _COLUMNS
+    session.printing.table(columns, _status_rows(nodes, columns), _colour_of)
+    for node in nodes:
+        if "error" in node:
+            complain(shown(f"hraft: {node['id']} {_UNREACHED[node['online']]}: {node['error']}".encode()))
+    if session.printing.is_terminal and len(clusters) == 1:
+        session.printing.line(_summary(nodes))
+    if not any(node["online"] for node in nodes):
+        complain(f"hraft: no node responds; {CHECK_ENDPOINTS}")
+    elif not any(node.get("leader") for node in nodes):
+        complain("hraft: the cluster has no leader, so writes are not possible; start more of its nodes")
+    waits_for = sorted({member for node in nodes for member in node.get("upgrade_waits_for", ())})
+    if waits_for:
+        names = shown(", ".join(waits_for).encode())
+        complain(f"hraft: new features are available once these members run the new version: {names}")
+    for line in _alarm_lines(nodes):
+        complain(line)
+
+
+def _summary(nodes: list[dict[str, Any]]) -> str:
+    """Return how many members are online, and how many voters may still fail."""
+    online = [node for node in nodes if node["online"]]
+    reached = [node for node in nodes if "error" not in node]
+    voters_count = sum(node["voter"] for node in nodes)
+    spare_count = sum(node["voter"] for node in online) - voters_count // 2 - 1
+    quorum = f"tolerates {spare_count or 'no'} failure{'s' if spare_count > 1 else ''}" if spare_count >= 0 else "no quorum"
+    if spare_count < 0 and any(map(has_quorum, reached)):
+        quorum = "and others that form a quorum"
+    level = f"; feature level {max(node['feature_level'] for node in reached)}" if reached else ""
+    return f"{len(online)} of {len(nodes)} member{'s' if len(nodes) > 1 else ''} online, {quorum}{level}"
+
+
+def _with_lags(nodes: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return how many committed entries each node has not applied yet."""
+    committed = max((node["commit_index"] for node in nodes if "error" not in node), default=0)
+    return [node if "error" in node else {**node, "lag": max(0, committed - node["applied_index"])} for node in nodes]
+
+
+def _alarm_lines(nodes: list[dict[str, Any]]) -> list[str]:
+    """Return the alarms of all nodes without duplicates."""
+    alarms = {(alarm["kind"], *alarm["members"]): alarm for node in nodes for alarm in node.get("alarms") or ()}
+    return [shown(f"ALARM {alarm['kind']}: {alarm['detail']}; {alarm['advice']}".encode()) for alarm in alarms.values()]
+
+
+def _status_row(node: dict[str, Any]) -> tuple[str, ...]:
+    if not node["online"]:
+        return (node["id"], "unknown" if node["online"] is None else _UNREACHABLE, *("-",) * 10)
+    if "error" in node:
+        lag = "-" if node["lag"] is None else str(node["lag"])
+        return (node["id"], node["role"], str(node["term"]), node["leader"], "-", "-", lag, *("-",) * 5)
+    age = "-" if node["age_ms"] is None else f"{node['age_ms']} ms"
+    room = "-" if node["disk"] is None else mebibytes(node["disk"]["free_bytes"])
+    names = ("commit_index", "applied_index", "lag", "revision", "keys_count")
+    numbers = ("-" if node[name] is None else str(node[name]) for name in names)
+    return (node["id"], node["role"], str(node["term"]), node["leader"] or "none", *numbers, age, room, node["version"])
+
+
+# --- members and transfer ---------------------------------------------------------------------------
+
+
+@click.group(invoke_without_command=True)
+@click.pass_context
+def members(context: click.Context) -> None:
+    """List, add, remove, replace or promote members of the cluster."""
+    if context.invoked_subcommand is None:
+        context.invoke(list_members)
+
+
+@members.command("list")
+@pass_session
+def list_members(session: Session) -> None:
+    """List the members; exit code 3 if the cluster has no leader."""
+
+    async def body(client: Client) -> ClusterView:
+        view, _ = await leaders_view(client, session)
+        return view
+
+    session.node_timeout_seconds = _NODE_TIMEOUT_SECONDS
+    view, printing = session.run(body), session.printing
+    listed = sorted(view.members, key=lambda member: member.node_id)
+    if printing.is_json:
+        for member in listed:
+            printing.document(_member(member))
+    else:
+        printing.table(("ID", "ROLE", "RAFT ADDRESS", "HTTP ADDRESS", "LAG", "LAST CONTACT"), map(_member_row, listed))
+    if view.leader_id is None:
+        complain("hraft: the cluster has no leader")
+        raise SystemExit(UNAVAILABLE)
+
+
+def _member(member: Member) -> dict[str, Any]:
+    return {
+        "id": member.node_id,
+        "raft_address": member.raft_address,
+        "http_address": member.http_address,
+        "voter": member.is_voter,
+        "replica": member.is_replica,
+        "leader": member.is_leader,
+        "match_index": member.match_index,
+        "lag": member.lag_count,
+        "last_contact_seconds": member.last_contact_seconds,
+    }
+
+
+def _member_row(member: Member) -> tuple[str, ...]:
+    learner = "replica" if member.is_replica else "learner"
+    role = "leader" if member.is_leader else "voter" if member.is_voter else learner
+    contact = "-" if member.last_contact_seconds is None else f"{member.last_contact_seconds:.1f} s"
+    lag = "-" if member.lag_count is None else str(member.lag_count)
+    return (member.node_id, role, member.raft_address, member.http_address or "-", lag, contact)
+
+
+@members.command()
+@click.argument("node_id", metavar="ID")
+@click.argument("raft_address", metavar="RAFT_ADDRESS")
+@click.option("--learner", is_flag=True, help="Keep it a read replica until `hraft members promote`.")
+@pass_session
+def add(session: Session, node_id: str, raft_address: str, learner: bool) -> None:
+    """Add a running node and wait until it is a voter. `twist hraft --join` does this automatically."""
+
+    async def body(client: Client) -> str:
+        deadline = time.monotonic() + session.timeout_seconds
+        while True:
+            role = await client.add_member(node_id, raft_address, learner=learner)
+            if learner or role == "voter" or time.monotonic() >= deadline:
+                return role
+
+    role = session.run(body)
+    _done(session, f"{node_id} is a {role}", {"id": node_id, "role": role})
+    if role != "voter" and not learner:
+        complain(f"hraft: {node_id} has not caught up yet; it will be promoted to voter automatically")
+        raise SystemExit(UNKNOWN)
+
+
+@members.command()
+@click.argument("node_id", metavar="ID")
+@pass_session
+def remove(session: Session, node_id: str) -> None:
+    """Remove a member permanently. Its data stays on its disk. Rejected if the cluster would lose its quorum."""
+    _change(session, node_id, lambda client: client.remove_member(node_id))
+    _done(session, f"removed {node_id}", {"id": node_id, "removed": True})
+
+
+@members.command()
+@click.argument("node_id", metavar="ID")
+@pass_session
+def replace(session: Session, node_id: str) -> None:
+    """Let a new node replace a member that has lost its data.
+
+    The new node keeps the name. Rejected while the old one responds, and if the cluster would lose its quorum.
+    """
+    _change(session, node_id, lambda client: client.replace_member(node_id))
+    words = f"{node_id} can join again: start it with --join and an empty data directory, unless it is trying already"
+    _done(session, words, {"id": node_id, "replaced": True})
+
+
+@members.command()
+@click.argument("node_id", metavar="ID")
+@pass_session
+def promote(session: Session, node_id: str) -> None:
+    """Promote a read replica to voter. Rejected until it has caught up."""
+    _change(session, node_id, lambda client: client.promote_member(node_id))
+    _done(session, f"{node_id} is now a voter", {"id": node_id, "role": "voter"})
+
+
+@click.command()
+@click.argument("node_id", metavar="[ID]", required=False)
+@pass_session
+def transfer(session: Session, node_id: str | None) -> None:
+    """Transfer leadership to the voter ID, or to the most up-to-date one, for example before stopping the leader."""
+    leader = _change(session, node_id, lambda client: client.transfer_leadership(node_id))
+    _done(session, f"{leader} leads", {"leader": leader})
+
+
+def _change(session: Session, node_id: str | None, change: Callable[[Client], Awaitable[T]]) -> T:
+    """Return the result of a change of a member. The error for an unknown name lists the members."""
+
+    async def body(client: Client) -> T:
+        try:
+            return await change(client)
+        except Refused as error:
+            view = await view_at(client, session.caller.last_url) if node_id and error.code == "change_refused" else None
+            names = [] if view is None else sorted(member.node_id for member in view.members)
+            if not names or node_id in names:
+                raise
+            raise Refused(f"{error.detail}; the members are {', '.join(names)}", error.code, error.status) from error
+
+    result: T = session.run(body)
+    return result
+
+
+def _done(session: Session, words: str, document: dict[str, Any]) -> None:
+    if session.printing.is_json:
+        session.printing.document(document)
+    else:
+        session.printing.line(words)

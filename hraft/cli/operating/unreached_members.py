@@ -1,0 +1,95 @@
+"""Finds out about members that a command cannot reach at their own addresses, as behind a load balancer or a port forward."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from contextlib import suppress
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from hraft.client.client import Client
+from hraft.client.errors import ClientError
+from hraft.client.results import ClusterView, Member
+from hraft.client.routing.caller import Caller
+from hraft.client.wire.encoding import read_object
+from hraft.client.wire.messages import Request, Response
+from hraft.net.addresses import url_of
+
+#: A member that its leader has not heard from for this time is offline.
+SILENT_SECONDS: Final = 1.0
+_PAUSE_SECONDS: Final = 0.05
+
+
+def is_fresh(view: ClusterView) -> bool:
+    """Return whether a view has the present progress of the members. On a follower, the leader's last contact is its age."""
+    ages = [member.last_contact_seconds for member in view.members if member.is_leader]
+    return any(age is not None and age < SILENT_SECONDS / 4 for age in ages)
+
+
+def is_online(member: Member) -> bool:
+    """Return whether the leader has contact with this member."""
+    return member.last_contact_seconds is not None and member.last_contact_seconds < SILENT_SECONDS
+
+
+def has_quorum(status: dict[str, Any]) -> bool:
+    """Return whether the status of a node proves a quorum: a majority has just confirmed that its data is up to date."""
+    return status["age_ms"] is not None and status["age_ms"] < 1000 * SILENT_SECONDS
+
+
+async def with_contacts(
+    client: Client, caller: Caller, url: str, view: ClusterView, unreached: Collection[str] = ()
+) -> ClusterView:
+    """Return the view with the leader's contacts, as the node or load balancer at `url` reports them within about a second.
+
+    A follower requests them from the leader when it is asked, so it has them the next time. The `unreached` members may have
+    stopped a moment ago, so they are only online in the result if the leader has heard from them after this call began.
+    """
+    driver = caller.driver
+    began_at = driver.seconds()
+    doubted = set(unreached)
+    while view.leader_id is not None and (waited_seconds := driver.seconds() - began_at) < SILENT_SECONDS:
+        try:
+            other = await client.cluster(url)
+        except ClientError:
+            break
+        if other.cluster_id == view.cluster_id and is_fresh(other):
+            view = other
+            contacts = {member.node_id: member.last_contact_seconds or 0.0 for member in view.members if is_online(member)}
+            doubted = {name for name in unreached if name in contacts and contacts[name] >= waited_seconds - _PAUSE_SECONDS}
+            if not doubted:
+                break
+        await caller.closed.wait(_PAUSE_SECONDS)
+    members = (replace(member, last_contact_seconds=None) if member.node_id in doubted else member for member in view.members)
+    return replace(view, members=tuple(members))
+
+
+def indirect(urls: Iterable[str], view: ClusterView) -> list[str]:
+    """Return the URLs that are not the address of a member, so that several nodes may be behind each."""
+    own = {url_of(member.http_address) for member in view.members if member.http_address}
+    return [url for url in urls if url not in own]
+
+
+async def responses_behind(caller: Caller, url: str, path: str, view: ClusterView) -> list[Response]:
+    """Request a path often enough that a load balancer probably passes it to each node, also to those of a second cluster."""
+    # A balancer of TCP chooses a node for each connection.
+    request = Request("GET", path, headers=(("Connection", "close"),))
+    responses = []
+    with suppress(ClientError):
+        for _ in range(2 * len(view.members) + 4):
+            response = await caller.call_node(url, request)
+            if response.status == 200:
+                responses.append(response)
+            elif response.status < 500:
+                break
+    return responses
+
+
+async def statuses_behind(caller: Caller, url: str, view: ClusterView) -> list[dict[str, Any]]:
+    """Return the status of each node that responds at this URL."""
+    found = {}
+    for response in await responses_behind(caller, url, "/v1/status", view):
+        with suppress(ClientError, KeyError, TypeError):
+            status = read_object(response.body)
+            found[status["cluster_id"], status["me"]["id"]] = status
+    return list(found.values())

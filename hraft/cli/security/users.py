@@ -1,0 +1,512 @@
+"""The subcommand users: changes the users of the cluster, or those in the user file of `twist hraft --auth file:FILE`.
+
+Passwords come from a prompt, or from the first line of stdin or of a file.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from base64 import b64decode, b64encode
+from collections.abc import Callable, Iterable
+from typing import Any
+from urllib.parse import quote
+
+import click
+import msgspec
+from msgspec.structs import replace
+
+from hraft import limits
+from hraft.auth.users import (
+    TOKEN_ID_DIGITS_COUNT,
+    edit_users,
+    hash_of,
+    hash_password,
+    hash_token,
+    id_of_token,
+    new_token,
+    read_users,
+    with_role,
+    without_token,
+)
+from hraft.cli.printing import complain, field, shown
+from hraft.cli.session import NO, Session, bytes_of, offline, pass_session
+from hraft.client.client import Client
+from hraft.client.errors import KeyNotFound, Refused
+from hraft.client.routing.outcomes import decode_write
+from hraft.client.wire.encoding import read_object
+from hraft.client.wire.messages import Request, check_success
+from hraft.errors import BadUserFile
+from hraft.kv.users import ROLES, Role, Rule, User, check_name
+from hraft.net.secrets import is_in_quotes, read_secret, visible
+
+_LEAST_CHARACTERS_COUNT = 8
+
+# --- arguments --------------------------------------------------------------------------------------
+
+
+class _Command(click.Command):
+    """Takes the arguments [FILE] NAME. Does not repeat others: in other programs, the password follows the name."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Parse the arguments. Raises UsageError."""
+        try:
+            return super().parse_args(ctx, args)
+        except click.UsageError as error:
+            if "extra argument" not in error.message:
+                raise
+            message = "too many arguments; a password is read from a prompt, stdin or --password-file"
+            raise click.UsageError(message, ctx) from error
+
+    def make_parser(self, ctx: click.Context) -> Any:
+        """Return the parser of click, which would take a single argument as FILE."""
+        parser: Any = super().make_parser(ctx)
+        parse = parser.parse_args
+
+        def parse_args(args: list[str]) -> Any:
+            options, *others = parse(args)
+            if isinstance(options.get("file"), str) and "name" in options and not isinstance(options["name"], str):
+                options["file"], options["name"] = options["name"], options["file"]
+                if not ctx.resilient_parsing and _is_user_file(options["name"]):
+                    raise click.UsageError(f"{options['name']} is a user file: the name of the user is missing", ctx)
+            return options, *others
+
+        parser.parse_args = parse_args
+        return parser
+
+
+def _is_user_file(path: str) -> bool:
+    try:
+        return bool(read_users(path))
+    except BadUserFile:
+        return False
+
+
+_file = click.argument("file", required=False, type=click.Path(dir_okay=False))
+_name = click.argument("name")
+_role = click.option(
+    "--role",
+    type=click.Choice(ROLES),
+    required=True,
+    help="Role of the user; write includes read, and admin includes everything.",
+)
+_written = click.option(
+    "--write", "written", multiple=True, metavar="PREFIX", help="Allow writing only to keys with this prefix; may be repeated."
+)
+_read = click.option(
+    "--read", "read", multiple=True, metavar="PREFIX", help="Allow reading only keys with this prefix; may be repeated."
+)
+
+
+def _checked_rules(name: str, role: Role, written: Iterable[str], read: Iterable[str]) -> tuple[Rule, ...] | None:
+    """Return the rules for these options, or None if the role applies to all keys. Raises BadUserFile."""
+    try:
+        check_name(name)
+    except ValueError as error:
+        raise BadUserFile(str(error)) from error
+    if role == "admin" and (written or read):
+        raise BadUserFile("an admin has access to all keys: omit --read and --write, or use another --role")
+    if role == "read" and written:
+        raise BadUserFile("--role read cannot have --write: omit it, or use --role write")
+    if "" in written:
+        raise BadUserFile("an empty --write allows all keys; pass a prefix, or leave the user without limits")
+    return (*(Rule(bytes_of(each), "write") for each in written), *(Rule(bytes_of(each), "read") for each in read)) or None
+
+
+class _Group(click.Group):
+    command_class = _Command
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        """Return a subcommand."""
+        return super().get_command(ctx, "passwd" if cmd_name == "password" else cmd_name)
+
+
+# --- subcommands ------------------------------------------------------------------------------------
+
+
+@click.group("users", cls=_Group)
+def users() -> None:
+    """Manage the users of the cluster.
+
+    With FILE, change the users in that file, for `twist hraft --auth file:FILE`. The first admin comes from there.
+    """
+
+
+@users.command("add")
+@_file
+@_name
+@_role
+@_written
+@_read
+@click.option(
+    "--no-password", is_flag=True, help="Create the user without a password, for tokens only (see `hraft users token`)."
+)
+@pass_session
+@offline
+def add(session: Session, file: str | None, name: str, role: Role, written: Any, read: Any, no_password: bool) -> None:
+    """Add user NAME. Reads the password from a prompt or stdin, or for FILE from --password-file. Creates FILE if necessary."""
+    rules = _checked_rules(name, role, written, read)
+    if file is None:
+        document = {"user": name, "role": role, "keys": _documents(rules)}
+        _change_cluster(session, name, "added", "POST", "/v1/users", document, has_password=not no_password)
+        return
+    kept = None if no_password else hash_password(_new_password(name, session.password_file))
+
+    def change(found: dict[str, User]) -> None:
+        if name in found:
+            raise BadUserFile(f"{file}: user {name!r} already exists")
+        if len(found) >= limits.USERS_COUNT:
+            raise BadUserFile(f"{file}: the limit of {len(found)} users is reached")
+        found[name] = User(name, role, kept, (), rules)
+
+    is_new = not os.path.exists(file)
+    edit_users(file, change)
+    session.printing.line(f"{file}: added {name}")
+    if is_new:
+        complain(f"hraft: created the user file {file}")
+
+
+@users.command("change")
+@_file
+@_name
+@_role
+@_written
+@_read
+@click.option("--all-keys", is_flag=True, help="Let the role apply to all keys.")
+@pass_session
+@offline
+def change(session: Session, file: str | None, name: str, role: Role, written: Any, read: Any, all_keys: bool) -> None:
+    """Change the role of user NAME. The password and the tokens remain.
+
+    --read and --write replace its keys. Without them, a user who is limited to some keys stays so, unless it becomes an admin.
+    """
+    rules = _checked_rules(name, role, written, read)
+    if all_keys and rules is not None:
+        raise BadUserFile("--all-keys cannot be combined with --read or --write: omit one of them")
+    keeps_keys = rules is None and not all_keys and role != "admin"
+    if file is None:
+        before = _cluster_user(session, name) if keeps_keys else {}
+        document = {"role": role} if keeps_keys else {"role": role, "keys": _documents(rules)}
+        _change_cluster(session, name, "changed", "PATCH", _path(name), document)
+        is_still_limited = before.get("keys") is not None
+    else:
+        _change(file, name, lambda user: with_role(user, role) if keeps_keys else replace(user, role=role, rules=rules))
+        session.printing.line(f"{file}: changed {name}")
+        is_still_limited = keeps_keys and read_users(file)[name].rules is not None
+    if is_still_limited:
+        complain(f"hraft: {name} is still limited to the same keys; change them with --read, --write or --all-keys")
+
+
+@users.command("remove")
+@_file
+@_name
+@pass_session
+@offline
+def remove(session: Session, file: str | None, name: str) -> None:
+    """Remove user NAME. The user's leases and sessions expire.
+
+    A user can be both in the cluster and in the file of a node. It can log in until it is removed from both.
+    """
+    if file is None:
+        _change_cluster(session, name, "removed", "DELETE", _path(name))
+        return
+    admins = {user.name for user in read_users(file).values() if user.role == "admin"}
+    _change(file, name, lambda user: None)
+    session.printing.line(f"{file}: removed {name}")
+    if admins == {name}:
+        complain(f"hraft: {file}: {_NO_ADMIN}")
+
+
+@users.command("passwd")
+@_file
+@_name
+@pass_session
+@offline
+def passwd(session: Session, file: str | None, name: str) -> None:
+    """Change the password of user NAME. Reads it from a prompt or stdin, or for FILE from --password-file. Tokens stay valid."""
+    if file is None:
+        _change_cluster(session, name, "changed the password of", "PATCH", _path(name), {}, has_password=True)
+        return
+    _find(file, name)
+    kept = hash_password(_new_password(name, session.password_file))
+    _change(file, name, lambda user: replace(user, password=kept))
+    session.printing.line(f"{file}: changed the password of {name}")
+
+
+@users.command("token")
+@_file
+@_name
+@click.option("--list", "is_listing", is_flag=True, help="Print the ids of the user's tokens, oldest first.")
+@click.option("--revoke-id", metavar="ID", help="Revoke the token with this id.")
+@click.option("--revoke-file", metavar="PATH", help="Revoke the token that is in this file; - for stdin.")
+@click.option("--revoke", is_flag=True, help="Revoke all tokens of the user. Its password stays valid.")
+@pass_session
+@offline
+def token(
+    session: Session, file: str | None, name: str, is_listing: bool, revoke_id: str | None, revoke_file: str | None, revoke: bool
+) -> None:
+    """Create a token for user NAME and print it. Only its hash is stored, so it cannot be shown again.
+
+    With an option, list or revoke tokens instead. The id of a token is the first 12 hexadecimal digits of its SHA-256.
+    """
+    if sum((is_listing, revoke_id is not None, revoke_file is not None, revoke)) > 1:
+        raise BadUserFile("pass only one of --list, --revoke-id, --revoke-file and --revoke")
+    if revoke_file is not None:
+        revoke_id = _id_of_token_in(revoke_file)
+    if is_listing:
+        _list_tokens(session, file, name)
+    elif revoke_id is not None:
+        _revoke_token(session, file, name, revoke_id)
+    elif not revoke:
+        _create_token(session, file, name)
+    elif file is None:
+        _change_cluster(session, name, "revoked all tokens of", "DELETE", f"{_path(name)}/tokens")
+    else:
+        _change(file, name, lambda user: replace(user, tokens=()))
+        session.printing.line(f"{file}: revoked all tokens of {name}")
+
+
+def _id_of_token_in(path: str) -> str:
+    secret = read_secret(path, "--revoke-file").strip()
+    if ":" in secret:  # Its id would be a fast hash of the password, in the access log of a node.
+        raise BadUserFile(f"--revoke-file {path} has a password, and no token; change it with `hraft users passwd`")
+    return id_of_token(hash_token(secret))
+
+
+def _create_token(session: Session, file: str | None, name: str) -> None:
+    if file is None:
+        session.printing.line(session.run(lambda _: _send(session, "POST", f"{_path(name)}/tokens"))["token"])
+        return
+    made = new_token()
+
+    def change(user: User) -> User:
+        if len(user.tokens) >= limits.USER_TOKENS_COUNT:
+            raise BadUserFile(f"{name} already has {len(user.tokens)} tokens, which is the limit; revoke one with --revoke-id")
+        return replace(user, tokens=(*user.tokens, hash_token(made)))
+
+    _change(file, name, change)
+    session.printing.line(made)
+
+
+def _list_tokens(session: Session, file: str | None, name: str) -> None:
+    if file is None:
+        listed = session.run(lambda _: _send(session, "GET", f"{_path(name)}/tokens"))
+        ids = listed["ids"]
+        _warn_of_file(name, listed)
+    else:
+        ids = map(id_of_token, _find(file, name).tokens)
+    for each in ids:
+        if session.printing.is_json:
+            session.printing.document({"id": each})
+        else:
+            session.printing.line(each)
+
+
+def _revoke_token(session: Session, file: str | None, name: str, revoked_id: str) -> None:
+    # A token in place of its id must not reach the access log of a node.
+    if not re.fullmatch(f"[0-9a-f]{{{TOKEN_ID_DIGITS_COUNT}}}", revoked_id):
+        raise BadUserFile(f"--revoke-id must be {TOKEN_ID_DIGITS_COUNT} hexadecimal digits, as --list prints them")
+    done = f"revoked the token {revoked_id} of"
+    if file is None:
+        _change_cluster(session, name, done, "DELETE", f"{_path(name)}/tokens/{revoked_id}")
+        return
+    try:
+        _change(file, name, lambda user: without_token(user, revoked_id))
+    except LookupError as error:
+        raise BadUserFile(f"{file}: {error}") from error
+    session.printing.line(f"{file}: {done} {name}")
+
+
+@users.command("list")
+@_file
+@pass_session
+@offline
+def list_users(session: Session, file: str | None) -> None:
+    """List the users with their permissions."""
+    printing = session.printing
+    if file is not None:
+        documents = [_document(user) for user in read_users(file).values()]
+    else:
+        documents = [_listed(user) for user in session.run(lambda _: _send(session, "GET", "/v1/users"))["users"]]
+    if printing.is_json:
+        for document in documents:
+            printing.document(document)
+    else:
+        columns = ("USER", "ROLE", "KEYS", "PASSWORD", "TOKENS", *(("FROM",) if file is None else ()))
+        printing.table(columns, map(_row, documents))
+
+
+@users.command("import")
+@click.argument("file", type=click.Path(dir_okay=False))
+@pass_session
+@offline
+def import_users(session: Session, file: str) -> None:
+    """Add the users in FILE to the cluster.
+
+    They keep their passwords and tokens. Exit code 1 if the cluster has other users with one of the names.
+    """
+    found = read_users(file)
+
+    async def body(_: Client) -> dict[str, str]:
+        present = {user["user"]: user for user in (await _send(session, "GET", "/v1/users"))["users"] if not user["is_in_file"]}
+        for name, user in found.items():
+            if name not in present:
+                hashes = {"password_hash": user.password, "token_hashes": user.tokens}
+                document = {"user": name, "role": user.role, "keys": _documents(user.rules), **hashes}
+                await _send(session, "POST", "/v1/users", document)
+                session.printing.line(f"added {name}")
+        return {name: present[name]["hash"] for name in found if name in present}
+
+    known = session.run(body)
+    different = [name for name, user_hash in known.items() if user_hash != hash_of({name: found[name]})]
+    for name in different:
+        complain(f"hraft: the cluster has another user {name}, who was not changed")
+    sys.exit(NO if different else 0)
+
+
+# --- the cluster ------------------------------------------------------------------------------------
+
+
+_NO_ADMIN = "no user is an admin now, so no user can add nodes or take backups"
+
+
+def _path(name: str) -> str:
+    return f"/v1/users/{quote(name, safe='')}"
+
+
+async def _send(session: Session, method: str, path: str, document: object = None) -> dict[str, Any]:
+    """Send a request once, unless it was certainly not carried out, and return the response."""
+    body = None if document is None else msgspec.json.encode(document)
+    request = Request(method, path, body=body, is_write=method != "GET", is_repeatable=method == "GET")
+    response = await session.caller.call(request)
+    try:
+        return decode_write(check_success(response), read_object)
+    except Refused as error:
+        if error.code in ("not_found", "method_not_allowed"):
+            detail = f"{response.url} runs an earlier release, which lacks this request; pass an upgraded node with --endpoints"
+            raise Refused(detail, error.code, error.status, error.members) from error
+        if error.code not in ("user_not_found", "token_not_found"):
+            raise
+        raise KeyNotFound(error.detail, error.code, error.status, error.members) from error
+
+
+def _cluster_user(session: Session, name: str) -> dict[str, Any]:
+    """Return the document of a user of the cluster; an empty one if there is none."""
+    listed = session.run(lambda _: _send(session, "GET", "/v1/users"))["users"]
+    return next((user for user in listed if user["user"] == name and not user["is_in_file"]), {})
+
+
+def _change_cluster(
+    session: Session,
+    name: str,
+    done: str,
+    method: str,
+    path: str,
+    document: dict[str, Any] | None = None,
+    has_password: bool = False,
+) -> None:
+    """Change a user of the cluster, and print what was done. With `has_password`, read the new password."""
+
+    async def body(_: Client) -> dict[str, Any]:
+        if not has_password:
+            return await _send(session, method, path, document)
+        # An admin changes passwords at the path of the user, and everybody else only the own one.
+        is_own = method == "PATCH" and (await _send(session, "GET", "/v1/user"))["user"] == name
+        password = _password_field(_new_password(name, None))
+        if is_own:
+            return await _send(session, "PUT", "/v1/user/password", password)
+        return await _send(session, method, path, {**(document or {}), **password})
+
+    changed = session.run(body)
+    session.printing.line(f"{done} {name}")
+    _warn_of_file(name, changed)
+    if not changed["has_admin"]:
+        complain(f"hraft: {_NO_ADMIN}")
+
+
+def _warn_of_file(name: str, response: dict[str, Any]) -> None:
+    if response["is_in_file"]:
+        complain(f"hraft: the user file of a node has another {name}, who counts there: see `hraft users remove --help`")
+
+
+def _password_field(password: bytes) -> dict[str, str]:
+    try:
+        return {"password": password.decode()}
+    except UnicodeDecodeError:
+        return {"password_base64": b64encode(password).decode()}
+
+
+def _documents(rules: Iterable[Rule] | None) -> list[dict[str, str]] | None:
+    """Return the keys of a user for a request."""
+    return None if rules is None else [{"access": rule.access, **field("prefix", rule.prefix)} for rule in rules]
+
+
+# --- user files -------------------------------------------------------------------------------------
+
+
+def _change(file: str, name: str, change: Callable[[User], User | None]) -> None:
+    """Replace a user with the result of `change`; None removes the user."""
+
+    def edited(found: dict[str, User]) -> None:
+        if name not in found:
+            raise BadUserFile(f"{file}: user {name!r} does not exist")
+        changed = change(found[name])
+        if changed is None:
+            del found[name]
+        else:
+            found[name] = changed
+
+    _find(file, name)
+    edit_users(file, edited)
+
+
+def _find(file: str, name: str) -> User:
+    user = read_users(file).get(name)
+    if user is None:
+        raise BadUserFile(f"{file}: user {name!r} does not exist")
+    return user
+
+
+def _new_password(name: str, password_file: str | None) -> bytes:
+    """Read a new password from a file, or without one, from a prompt or from stdin. Raises BadUserFile."""
+    if password_file is None and sys.stdin.isatty():
+        prompted = click.prompt(f"Password for {name}", hide_input=True, confirmation_prompt=True, err=True)
+        password = visible(str(prompted), "the password")
+    else:
+        password = read_secret(password_file or "-", "--password-file")
+    if len(password) < _LEAST_CHARACTERS_COUNT:
+        raise BadUserFile(f"the password must have at least {_LEAST_CHARACTERS_COUNT} characters, not {len(password)}")
+    # Programs that read the same file can log in.
+    if not password.isprintable():
+        complain("hraft: warning: the password has characters that cannot be typed, or is not UTF-8 text")
+    if is_in_quotes(password):
+        complain("hraft: warning: the password is in quotation marks, which count as a part of it")
+    return password.encode("utf-8", "surrogateescape")
+
+
+# --- output -----------------------------------------------------------------------------------------
+
+
+def _document(user: User) -> dict[str, Any]:
+    keys = None if user.rules is None else [f"{rule.access} {shown(rule.prefix)}*" for rule in user.rules]
+    return {"user": user.name, "role": user.role, "keys": keys, "password": user.password is not None, "tokens": len(user.tokens)}
+
+
+def _listed(found: dict[str, Any]) -> dict[str, Any]:
+    """Return the document of a user in the response of a node."""
+    rules = None if found["keys"] is None else tuple(Rule(_prefix_of(each), each["access"]) for each in found["keys"])
+    document = _document(User(found["user"], found["role"], rules=rules))
+    numbers = {"password": found["has_password"], "tokens": found["tokens_count"]}
+    return {**document, **numbers, "from": "file" if found["is_in_file"] else "cluster"}
+
+
+def _prefix_of(rule: dict[str, str]) -> bytes:
+    return rule["prefix"].encode() if "prefix" in rule else b64decode(rule["prefix_base64"])
+
+
+def _row(document: dict[str, Any]) -> tuple[str, ...]:
+    keys = "all" if document["keys"] is None else ", ".join(document["keys"]) or "none"
+    password = "yes" if document["password"] else "no"
+    source = (document["from"],) if "from" in document else ()
+    return (document["user"], document["role"], keys, password, str(document["tokens"]), *source)

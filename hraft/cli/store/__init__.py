@@ -1,0 +1,1 @@
+"""The subcommands that read, write, import and export keys."""

@@ -1,0 +1,257 @@
+"""Sets or deletes more keys than fit into one transaction: checks them first, and reports how far it came."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import Final
+
+import msgspec
+
+from hraft import errors, limits
+from hraft.cli.printing import complain
+from hraft.cli.session import Session
+from hraft.cli.store.key_files.entries import Warn, quoted
+from hraft.cli.store.progress import progress
+from hraft.client.client import Client
+from hraft.client.errors import OutcomeUnknown
+from hraft.client.results import DeleteDone, GetDone, TxnDone
+from hraft.client.transactions import Compare, Comparison, Delete, Get, Put, Txn, to_bytes
+from hraft.client.wire.encoding import transaction_document
+from hraft.kv.ranges import prefix_end
+
+#: Keys in one transaction, which compares the value and the lease of each.
+_KEYS_COUNT: Final = limits.TRANSACTION_OPERATIONS_COUNT // 2
+#: Keys and values in one transaction. It has each of them up to three times, and JSON can need six bytes for one.
+_BATCH_BYTES: Final = 120 * 1024
+#: Keys in one deletion. The rest of the limit is for keys that other clients add to the part at the same time.
+_PART_KEYS_COUNT: Final = limits.DELETE_KEYS_COUNT // 5
+
+
+class PartlyWritten(OutcomeUnknown):
+    """Some of the keys were written, and others were not. Writing all of them again is harmless."""
+
+
+class Tally:
+    """How far a command has come. `pending_count` is the number of keys in the request that has no response yet."""
+
+    def __init__(self, keys_count: int, verb: str, participle: str) -> None:
+        self.done_count = self.pending_count = 0
+        self.has_changed = False
+        self._keys_count, self._verb, self._participle = keys_count, verb, participle
+
+    def add(self, keys_count: int, has_changed: bool = True) -> None:
+        """Count the keys of a request that has succeeded."""
+        self.done_count, self.pending_count = self.done_count + keys_count, 0
+        self.has_changed |= has_changed
+
+    def __str__(self) -> str:
+        maybe = f", and {self.pending_count} more may have been" if self.pending_count else ""
+        done = f"{self.done_count:,} of {self._keys_count:,} keys were {self._participle}{maybe}"
+        return f"{done}; repeat the command to {self._verb} the rest"
+
+
+@contextmanager
+def reporting(session: Session, keys_count: int, verb: str = "write", participle: str = "written") -> Iterator[Tally]:
+    """Turn errors into PartlyWritten if a key may have changed. At a signal, print how far the block has come."""
+    tally = Tally(keys_count, verb, participle)
+    try:
+        yield tally
+    except PartlyWritten:
+        raise
+    except (errors.HraftError, OSError) as error:
+        if not isinstance(error, errors.OutcomeUnknown):
+            if not tally.has_changed:
+                raise
+            tally.pending_count = 0
+        raise PartlyWritten(f"{tally}. The next request failed: {errors.in_words(error)}") from error
+    except (SystemExit, KeyboardInterrupt):
+        document = {"error": PartlyWritten.__name__, "detail": str(tally)}
+        complain(json.dumps(document) if session.printing.is_json else f"hraft: {tally}")
+        raise
+
+
+def check_sizes(puts: Sequence[Put]) -> None:
+    """Raise ValueError, which names the key, if a key or a value has a size that no cluster accepts."""
+    for put in puts:
+        key, value = to_bytes(put.key), to_bytes(put.value)
+        if not key:
+            raise ValueError("one of the keys is empty; name it, or pass --prefix")
+        if len(key) > limits.KEY_BYTES:
+            raise ValueError(f"the key {quoted(key)} has {len(key)} bytes; a key can have at most {limits.KEY_BYTES}")
+        if len(value) > limits.REQUEST_BODY_BYTES:
+            raise ValueError(
+                f"the value of {quoted(key)} has {len(value)} bytes; a value can have at most {limits.REQUEST_BODY_BYTES}"
+            )
+
+
+async def write_keys(session: Session, client: Client, puts: Sequence[Put], warn: Warn) -> int:
+    """Set the keys that do not have their value and lease yet, at one revision if they fit into one, and return their number.
+
+    Each key must occur once, and pass `check_sizes`. Raises PartlyWritten if a key may have changed before an error, and
+    otherwise the error itself. At a signal, the number of written keys is printed.
+    """
+    with reporting(session, len(puts)) as tally:
+        await check_permissions(session, client, puts)
+        if len(list(batches(puts))) > 1:
+            remaining = await _without_first_unchanged(session, client, puts)
+            tally.add(len(puts) - len(remaining), has_changed=False)
+            if remaining and fits_into_transaction(remaining):
+                tally.pending_count = len(remaining)
+                await client.txn(then=remaining)
+                return len(remaining)
+            puts = remaining
+        changed_count, _ = await write_in_parts(session, client, puts, (), tally, warn)
+    return changed_count
+
+
+async def _without_first_unchanged(session: Session, client: Client, puts: Sequence[Put]) -> list[Put]:
+    """Leave out unchanged keys until the others are too many for one transaction. Writing in parts compares the rest anyway."""
+    changed: list[Put] = []
+    compared_count = 0
+    with progress(session.printing, "comparing", len(puts)) as advance:
+        for batch in batches(puts):
+            found = await _compare(client, batch, is_written=False)
+            changed += [put for change, put in zip(found, batch, strict=True) if change is not None]
+            compared_count += len(batch)
+            advance(len(batch))
+            if any(found) and len(changed) > 1 and not fits_into_transaction(changed):
+                break
+    return [*changed, *puts[compared_count:]]
+
+
+def fits_into_transaction(operations: Sequence[Put | Delete], guards: Sequence[Comparison] = ()) -> bool:
+    """Return whether a node accepts these operations and comparisons in one request."""
+    if max(len(operations), len(guards)) > limits.TRANSACTION_OPERATIONS_COUNT:
+        return False
+    return len(msgspec.json.encode(transaction_document(guards, operations, ()))) <= limits.REQUEST_BODY_BYTES
+
+
+async def write_in_parts(
+    session: Session, client: Client, puts: Sequence[Put], deletions: Sequence[bytes], tally: Tally, warn: Warn
+) -> tuple[int, int]:
+    """Set the keys that differ, and then delete those of `deletions` that do not expire. Return the numbers of both."""
+    parts = list(batches(puts))
+    if len(parts) + len(deletions) > 1:
+        warn("the changes do not fit into one transaction, so programs can see a part of them until the import has ended")
+    changed_count = deleted_count = 0
+    with progress(session.printing, "writing", len(puts) + len(deletions)) as advance:
+        for batch in parts:
+            tally.pending_count = len(batch)
+            changed_count += await write_batch(client, batch)
+            tally.add(len(batch), has_changed=changed_count > 0)
+            advance(len(batch))
+        for start in range(0, len(deletions), _KEYS_COUNT):
+            each = [Txn([Compare(key).lease == 0], [Delete(key)]) for key in deletions[start : start + _KEYS_COUNT]]
+            tally.pending_count = len(each)
+            results = (await client.txn(then=each)).results
+            deleted_count += sum(isinstance(done, TxnDone) and done.results == (DeleteDone(1),) for done in results)
+            tally.add(len(each), has_changed=deleted_count > 0)
+            advance(len(each))
+    return changed_count, deleted_count
+
+
+async def write_batch(client: Client, batch: list[Put]) -> int:
+    """Set those keys of one of the `batches` that differ, at one revision. Return their number."""
+    return sum(change is not None for change in await _compare(client, batch, is_written=True))
+
+
+async def delete_in_parts(session: Session, client: Client, prefix: bytes) -> tuple[int, int]:
+    """Delete the keys with a prefix in one pass, and return their number and the last revision. Raises like `write_keys`."""
+    page = await client.get_many(prefix, limit=_PART_KEYS_COUNT, keys_only=True)
+    revision = page.revision
+    with reporting(session, page.count, "delete", "deleted") as tally:
+        # Fails unless the user may delete the whole prefix. A node also checks the branch that it does not execute.
+        await client.txn(otherwise=[Delete(prefix, is_prefix=True, all_keys=not prefix)])
+        with progress(session.printing, "deleting", page.count) as advance:
+            while page.pairs:
+                tally.pending_count = len(page.pairs)
+                last = page.pairs[-1].key
+                end = last + b"\0" if len(last) < limits.KEY_BYTES else prefix_end(last)  # An end has the limit of a key.
+                result = await client.delete_range(page.pairs[0].key, end)
+                revision = result.revision
+                tally.add(result.deleted_count)
+                advance(result.deleted_count)
+                if page.next is None:
+                    break
+                page = await client.get_many(prefix, after=page.next, limit=_PART_KEYS_COUNT, keys_only=True)
+    return tally.done_count, revision
+
+
+async def changes_of(session: Session, client: Client, puts: Sequence[Put]) -> list[tuple[str, Put]]:
+    """Return what `write_keys` would set, each with "new" or "changed". Raises Forbidden like it."""
+    await check_permissions(session, client, puts)
+    changes: list[tuple[str, Put]] = []
+    with progress(session.printing, "comparing", len(puts)) as advance:
+        for batch in batches(puts):
+            found = await _compare(client, batch, is_written=False)
+            changes += [(change, put) for change, put in zip(found, batch, strict=True) if change is not None]
+            advance(len(batch))
+    return changes
+
+
+async def first_with_value(client: Client, keys: Sequence[bytes]) -> bytes | None:
+    """Return the first of these keys that exists and is not empty."""
+    for batch in batches([Put(key, b"") for key in keys]):
+        each = [Txn([Compare(put.key).version > 0, Compare(put.key).value != b""]) for put in batch]
+        for put, done in zip(batch, (await client.txn(then=each)).results, strict=True):
+            if isinstance(done, TxnDone) and done.succeeded:
+                return to_bytes(put.key)
+    return None
+
+
+async def check_permissions(session: Session, client: Client, puts: Sequence[Put]) -> None:
+    """Raise Forbidden unless the user may write all keys. A node also checks the branch that it does not execute."""
+    if session.credentials is None and session.cert is None:
+        return
+    with progress(session.printing, "checking", len(puts)) as advance:
+        for start in range(0, len(puts), limits.TRANSACTION_OPERATIONS_COUNT):
+            batch = puts[start : start + limits.TRANSACTION_OPERATIONS_COUNT]
+            await client.txn(otherwise=[Put(put.key, b"") for put in batch])
+            advance(len(batch))
+
+
+def _size_bytes(put: Put) -> int:
+    return len(to_bytes(put.key)) + len(to_bytes(put.value))
+
+
+def batches(puts: Sequence[Put]) -> Iterator[list[Put]]:
+    """Return the keys for each request. A large value is alone."""
+    batch: list[Put] = []
+    size_bytes = 0
+    for put in puts:
+        size_bytes += _size_bytes(put)
+        if batch and (len(batch) == _KEYS_COUNT or size_bytes > _BATCH_BYTES):
+            yield batch
+            batch, size_bytes = [], _size_bytes(put)
+        batch.append(put)
+    if batch:
+        yield batch
+
+
+async def _compare(client: Client, batch: list[Put], is_written: bool) -> list[str | None]:
+    """Return "new", "changed" or None for each key. With `is_written`, set those that differ; new ones may count as changed."""
+    if _size_bytes(batch[0]) > _BATCH_BYTES:
+        [put] = batch
+        present = await client.get(put.key)
+        if present is not None and (present.value, present.lease) == (to_bytes(put.value), put.lease):
+            return [None]
+        if is_written:
+            await client.put(put.key, put.value, lease=put.lease)
+        return ["new" if present is None else "changed"]
+    each = [
+        Txn(
+            [Compare(put.key).value == put.value, Compare(put.key).lease == (put.lease or 0)],
+            otherwise=[put if is_written else Get(put.key, keys_only=True)],
+        )
+        for put in batch
+    ]
+    return [_change(done) for done in (await client.txn(then=each)).results if isinstance(done, TxnDone)]
+
+
+def _change(done: TxnDone) -> str | None:
+    if done.succeeded:
+        return None
+    [result] = done.results
+    return "new" if isinstance(result, GetDone) and not result.pairs else "changed"

@@ -1,0 +1,235 @@
+"""The subcommand import-etcd, which copies the keys and leases of a running etcd.
+
+Queues and locks rely on the order in which keys were created, and fencing tokens on revisions that never go back. So the revision
+is first raised to that of etcd, and keys that etcd has created one after the other are created one after the other.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections import Counter
+from collections.abc import Callable, Iterator
+from heapq import heappop, heappush
+from itertools import groupby
+
+import click
+
+from hraft import limits
+from hraft.cli.printing import complain
+from hraft.cli.session import Session, pass_session
+from hraft.cli.store.bulk_write import Tally, batches, check_permissions, check_sizes, reporting, write_batch
+from hraft.cli.store.etcd_source import Contents, Etcd, Pair, driver_for, url_of
+from hraft.cli.store.key_files.entries import quoted
+from hraft.cli.store.progress import progress
+from hraft.client.client import Client
+from hraft.client.errors import Forbidden, Refused
+from hraft.client.results import GetDone
+from hraft.client.transactions import Delete, Get, Put
+from hraft.client.wire.messages import Request, check_success
+from hraft.errors import HraftError
+from hraft.kv.table import KEY_OVERHEAD_BYTES
+
+
+def _check_limits(contents: Contents) -> None:
+    """Raise HraftError, which names the key or the lease, for anything that no cluster accepts."""
+    try:
+        check_sizes([Put(pair.key, pair.value) for pair in contents.pairs])
+        if len(contents.ttls_seconds) > limits.LEASES_COUNT:
+            raise ValueError(f"there are {len(contents.ttls_seconds)} leases; a cluster can have at most {limits.LEASES_COUNT}")
+        keys_counts = Counter(pair.lease for pair in contents.pairs)
+        for lease, ttl_seconds in contents.ttls_seconds.items():
+            for number, unit, limit in (
+                (ttl_seconds, "seconds to live", limits.LEASE_TTL_SECONDS),
+                (keys_counts[lease], "keys", limits.LEASE_KEYS_COUNT),
+            ):
+                if number > limit:
+                    key = next((f" of the key {quoted(pair.key)}" for pair in contents.pairs if pair.lease == lease), "")
+                    raise ValueError(f"the lease {lease:016x}{key} has {number} {unit}; a lease can have at most {limit}")
+    except ValueError as error:
+        raise HraftError(f"{error}. Nothing was copied; change this in etcd, and repeat the command") from error
+
+
+class _Leases:
+    """The copies of the leases. They are renewed between the other requests, because there can be too many for a thread each."""
+
+    def __init__(self, client: Client, seconds: Callable[[], float]) -> None:
+        self._client = client
+        self._seconds = seconds
+        #: The new ids by those of etcd.
+        self.ids: dict[int, int] = {}
+        #: A heap of the time of the next renewal, the new id and the time to live.
+        self._renewals: list[tuple[float, int, int]] = []
+
+    async def grant(self, old: int, ttl_seconds: int) -> None:
+        """Copy a lease."""
+        due_at = self._seconds() + ttl_seconds / 3
+        self.ids[old] = (await self._client.lease(ttl_seconds)).id
+        heappush(self._renewals, (due_at, self.ids[old], ttl_seconds))
+
+    async def renew_due(self) -> None:
+        """Renew the leases that have used a third of their time. Raises LeaseNotFound."""
+        now = self._seconds()
+        while self._renewals and self._renewals[0][0] <= now:
+            _, lease, ttl_seconds = heappop(self._renewals)
+            heappush(self._renewals, (self._seconds() + ttl_seconds / 3, lease, ttl_seconds))
+            await self._client.renew(lease)
+
+    async def renew_all(self) -> None:
+        """Give each lease its whole time to live, the shortest last. Raises LeaseNotFound."""
+        for _, lease, _ in sorted(self._renewals, key=lambda renewal: -renewal[2]):
+            await self.renew_due()
+            await self._client.renew(lease)
+
+
+class _Copy:
+    """Writes the contents of etcd to the cluster."""
+
+    def __init__(self, session: Session, client: Client, contents: Contents) -> None:
+        self._session = session
+        self._client = client
+        self._contents = contents
+        self._raises_revision = True
+        self._leases = _Leases(client, session.caller.driver.seconds)
+        #: The keys that etcd has created together, oldest first.
+        self._groups = [list(group) for _, group in groupby(contents.pairs, lambda pair: pair.create_revision)]
+
+    async def run(self, etcd: Etcd) -> None:
+        """Copy everything, and verify it. Raises PartlyWritten, or another HraftError if no key has changed."""
+        contents = self._contents
+        with reporting(self._session, len(contents.pairs)) as tally:
+            await self._check_quota()
+            await check_permissions(self._session, self._client, [Put(pair.key, b"") for pair in contents.pairs])
+            await self._raise_revision(contents.revision)
+            with progress(self._session.printing, "granting", len(contents.ttls_seconds)) as advance:
+                for lease, ttl_seconds in sorted(contents.ttls_seconds.items(), key=lambda item: -item[1]):
+                    await self._leases.renew_due()
+                    await self._leases.grant(lease, ttl_seconds)
+                    advance(1)
+            await self._write(tally)
+            count = self._ordered_count(await self._create_revisions("verifying"))
+            if count < len(self._groups):
+                raise HraftError(f"the key {quoted(self._groups[count][0].key)} was deleted or created during the copy")
+            await self._leases.renew_all()
+            revision = await etcd.revision()
+            if revision != contents.revision:
+                # So far that no watch takes a key for unchanged whose change is missing here.
+                await self._raise_revision(revision + limits.QUIET_REVISIONS_COUNT + 1)
+                changes = f"etcd has changed during the copy, from revision {contents.revision} to {revision}"
+                complain(f"hraft: warning: {changes}; these changes were not copied")
+
+    async def _check_quota(self) -> None:
+        size_bytes = sum(KEY_OVERHEAD_BYTES + len(pair.key) + len(pair.value) for pair in self._contents.pairs)
+        quota_bytes = (await self._client.status()).get("quota_bytes")
+        if quota_bytes and size_bytes > quota_bytes:
+            sizes = f"the keys of etcd need {size_bytes:,} bytes, but the quota of the cluster is {quota_bytes:,}"
+            raise HraftError(f"{sizes}. Nothing was copied; raise the quota: docs/errors.md#quota_exceeded")
+
+    async def _raise_revision(self, revision: int) -> None:
+        if (await self._client.txn()).revision >= revision:
+            return
+        try:
+            request = Request("POST", "/v1/revision", f"at_least={revision}", body=b"", is_write=True)
+            check_success(await self._session.caller.call(request))
+        except Refused as error:
+            if not isinstance(error, Forbidden) and error.code != "upgrade_needed" and error.status != 404:
+                raise
+            self._raises_revision = False
+            need = f"raising it to that of etcd ({revision}) needs an admin, and hraft 0.3 on all nodes"
+            way_out = f"before programs take locks, let an admin send POST /v1/revision?at_least={revision}"
+            complain(f"hraft: warning: the revision and fencing tokens go back, because {need}; {way_out}")
+
+    async def _write(self, tally: Tally) -> None:
+        """Keep the keys that an earlier run has created in the right order, and create the others, again if they exist."""
+        created = await self._create_revisions("comparing")
+        count = self._ordered_count(created)
+        kept = [pair for group in self._groups[:count] for pair in group]
+        with progress(self._session.printing, "writing", len(self._contents.pairs)) as advance:
+            for group in (kept, *self._groups[count:]):
+                for batch in self._batches(group):
+                    await self._leases.renew_due()
+                    misplaced = [] if group is kept else [Delete(put.key) for put in batch if put.key in created]
+                    tally.pending_count = len(batch)
+                    if misplaced:
+                        await self._client.txn(then=misplaced)
+                        tally.has_changed = True
+                    if group is not kept and len(batch) == 1:  # The usual case. Comparing would only take longer.
+                        await self._client.put(batch[0].key, batch[0].value, lease=batch[0].lease)
+                    else:
+                        await write_batch(self._client, batch)
+                    tally.add(len(batch))
+                    advance(len(batch))
+
+    def _batches(self, pairs: list[Pair]) -> Iterator[list[Put]]:
+        return batches([Put(pair.key, pair.value, self._leases.ids.get(pair.lease)) for pair in pairs])
+
+    async def _create_revisions(self, label: str) -> dict[bytes, int]:
+        """Return the revisions at which the cluster has created those keys of etcd that it has."""
+        pairs, created = self._contents.pairs, {}
+        with progress(self._session.printing, label, len(pairs)) as advance:
+            for start in range(0, len(pairs), limits.TRANSACTION_OPERATIONS_COUNT):
+                await self._leases.renew_due()
+                reads = [Get(pair.key, keys_only=True) for pair in pairs[start : start + limits.TRANSACTION_OPERATIONS_COUNT]]
+                for result in (await self._client.txn(then=reads)).results:
+                    assert isinstance(result, GetDone)
+                    created.update({found.key: found.create_revision for found in result.pairs})
+                advance(len(reads))
+        return created
+
+    def _ordered_count(self, created: dict[bytes, int]) -> int:
+        """Return how many of the first groups exist, each created after the one before, and not earlier than in etcd."""
+        last = 0
+        for count, group in enumerate(self._groups):
+            revisions = [created.get(pair.key, 0) for pair in group]
+            if min(revisions) <= last or (self._raises_revision and min(revisions) < group[0].create_revision):
+                return count
+            last = max(revisions)
+        return len(self._groups)
+
+
+def _login() -> tuple[str, str] | None:
+    """Return the name and the password for etcd, from the same places as etcdctl."""
+    user, password = os.environ.get("ETCDCTL_USER"), os.environ.get("ETCDCTL_PASSWORD")
+    if not user:
+        return None
+    if password:
+        return user, password
+    name, colon, password = user.partition(":")
+    if not colon and sys.stdin.isatty():
+        password = str(click.prompt(f"Password of {name} in etcd", hide_input=True, err=True))
+    return name, password
+
+
+@click.command("import-etcd")
+@click.argument("url", metavar="URL")
+@click.option("--etcd-cacert", envvar="ETCDCTL_CACERT", help="Authorities that have signed the certificate of etcd.")
+@click.option("--etcd-cert", envvar="ETCDCTL_CERT", help="Client certificate for etcd.")
+@click.option("--etcd-key", envvar="ETCDCTL_KEY", help="Key of the client certificate.")
+@pass_session
+def import_etcd(session: Session, url: str, etcd_cacert: str | None, etcd_cert: str | None, etcd_key: str | None) -> None:
+    """Copy all keys and leases from the etcd at URL, such as http://localhost:2379.
+
+    Stop the programs that write to etcd first. Keys keep their order of creation, and revisions continue above those of etcd.
+    Leases get new ids and their whole time to live. If etcd has users, set ETCDCTL_USER=name:password. After an error, repeat
+    the command.
+    """
+    login = _login()
+
+    async def body(client: Client) -> Contents:
+        etcd_url = url_of(url, bool(etcd_cacert or etcd_cert), login is not None)
+        driver = driver_for(etcd_url, etcd_cacert, etcd_cert, etcd_key)
+        try:
+            etcd = Etcd(driver, etcd_url, login)
+            contents = await etcd.contents(session.printing)
+            _check_limits(contents)
+            await _Copy(session, client, contents).run(etcd)
+        finally:
+            await driver.close()
+        return contents
+
+    copied = session.run(body)
+    keys_count, leases_count = len(copied.pairs), len(copied.ttls_seconds)
+    if session.printing.is_json:
+        session.printing.document({"keys": keys_count, "leases": leases_count})
+    else:
+        session.printing.line(f"copied {keys_count} keys and {leases_count} leases")

@@ -1,0 +1,167 @@
+"""The subcommands import and export. `hraft.cli.store.key_files` has their formats."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from functools import cache, partial
+from typing import IO, TYPE_CHECKING
+
+import click
+
+from hraft.cli.printing import complain, field, shortened, shown
+from hraft.cli.session import Session, bytes_of, pass_session
+from hraft.cli.store.bulk_write import changes_of, check_sizes, first_with_value, write_keys
+from hraft.cli.store.key_files.entries import Incomplete, Omitted, Warn, quoted
+from hraft.cli.store.key_files.formats import READERS, WRITERS, file_of, read_keys
+from hraft.cli.store.keys import read_input
+from hraft.cli.store.prefix_import import PrefixImport
+from hraft.cli.store.prefix_reading import read_prefix
+from hraft.client.transactions import Put, to_bytes
+from hraft.errors import HraftError
+
+if TYPE_CHECKING:
+    from hraft.cli.store.model_check import ModelCheck
+
+
+def _warn(session: Session, text: str) -> None:
+    complain(json.dumps({"warning": text}) if session.printing.is_json else f"hraft: warning: {text}")
+
+
+@click.command("import")
+@click.argument("file", type=click.File("rb"))
+@click.option("--prefix", default="", help="Put this before each key of the file.")
+@click.option("--format", "kind", type=click.Choice(list(READERS)), help="Format of the file.  [default: from its name]")
+@click.option(
+    "--model",
+    "model_name",
+    metavar="MODULE:CLASS",
+    help="Write nothing unless all keys that the prefix would have fit this class of settings, such as app.settings:Settings.",
+)
+@click.option("--prune", "is_pruning", is_flag=True, help="Delete the other keys with the prefix, except for those that expire.")
+@click.option("--dry-run", "is_dry_run", is_flag=True, help="Print the keys that would change, and write nothing.")
+@pass_session
+def import_keys(
+    session: Session, file: IO[bytes], prefix: str, kind: str | None, model_name: str | None, is_pruning: bool, is_dry_run: bool
+) -> None:
+    """Set the keys in FILE, or on stdin (-): JSON, TOML, an .env file, or CSV with the columns key and value.
+
+    Nested names become keys like db/host. The JSON can also be the output of `consul kv export` or `etcdctl get -w json`.
+
+    Keys that have their value already are not written again. Up to 128 changes are one revision. After an error, repeat the
+    command. The exit code is 2 if the file cannot be read, or keys do not fit the model.
+    """
+    warn = cache(partial(_warn, session))  # Each attempt has the same warnings.
+    if is_pruning:
+        _check_pruned_prefix(prefix)
+    elif model_name is not None and prefix[-1:].isalnum():
+        warn(f"the keys begin with {prefix!r} without a slash; did you mean --prefix {prefix}/?")
+    model = None if model_name is None else _model_check(session, model_name, prefix, warn)
+    values = _read_file(file, kind, prefix, model, is_pruning, warn)
+    puts = [Put(key, value) for key, value in values.items()]
+    if model is not None and is_pruning:
+        try:
+            model.check(values)  # The file must be complete, so its errors need no node.
+        except ValueError as error:
+            session.fail(error)
+    omitted = [key for key, value in values.items() if isinstance(value, Omitted)]
+    if omitted and (key := session.run(partial(first_with_value, keys=omitted))) is not None:
+        raise click.UsageError(f"the file has no values, and would empty {quoted(key)}; run `etcdctl get` without --keys-only")
+    whole = PrefixImport(session, bytes_of(prefix), values, is_pruning, model, warn) if is_pruning or model else None
+    if is_dry_run:
+        changes, deletions = session.run(whole.plan)[:2] if whole else (session.run(partial(changes_of, session, puts=puts)), [])
+        _print_changes(session, changes, deletions)
+        changed_count, deleted_count = len(changes), len(deletions)
+    elif whole:
+        changed_count, deleted_count = session.run(whole.write)
+    else:
+        changed_count, deleted_count = session.run(partial(write_keys, session, puts=puts, warn=warn)), 0
+    _print_counts(session, changed_count, len(puts) - changed_count, deleted_count if is_pruning else None, is_dry_run)
+
+
+def _check_pruned_prefix(prefix: str) -> None:
+    if not prefix:
+        raise click.UsageError("--prune needs a --prefix, such as web/; without one, it would delete all other keys of the store")
+    if prefix[-1].isalnum():
+        raise click.UsageError(f"--prune would also delete keys such as {prefix + '2/a'!r}; did you mean --prefix {prefix}/?")
+
+
+def _model_check(session: Session, name: str, prefix: str, warn: Warn) -> ModelCheck:
+    from hraft.cli.store.model_check import ModelCheck  # Other imports start faster without typed settings.
+
+    try:
+        return ModelCheck(name, bytes_of(prefix), session.printing, warn)
+    except ValueError as error:
+        raise click.UsageError(f"--model {name}: {error}") from error
+
+
+def _read_file(
+    file: IO[bytes], kind: str | None, prefix: str, model: ModelCheck | None, is_pruning: bool, warn: Warn
+) -> dict[bytes, bytes]:
+    """Return the keys of the file with the prefix, and their values."""
+    name = str(getattr(file, "name", "stdin"))
+
+    def warn_of_file(text: str) -> None:
+        if is_pruning and isinstance(text, Incomplete):
+            raise ValueError(f"--prune would delete the keys that it lacks: {text}")
+        warn(f"{name}: {text}")
+
+    try:
+        data = read_input(file)
+        found = read_keys(data, name, kind, warn_of_file, model.key_for_variable if model else None)
+        if is_pruning and not found and data.strip() != b"{}" and b"#" not in data:
+            raise ValueError("it is empty, so --prune would delete all keys; if you want that, import {} as JSON")
+        values = {bytes_of(prefix) + key: value for key, value in found.items()}
+        check_sizes([Put(key, value) for key, value in values.items()])
+    except ValueError as error:
+        raise click.UsageError(f"{name} cannot be imported: {error}") from error
+    return values
+
+
+def _print_changes(session: Session, puts: Sequence[tuple[str, Put]], deletions: Sequence[bytes]) -> None:
+    """Print what an import would do. The values of deleted keys are not in the file, and stay out of the log of a CI."""
+    changes = [(change, to_bytes(put.key), to_bytes(put.value)) for change, put in puts]
+    if session.printing.is_json:
+        for change, key, value in changes:
+            session.printing.document({"change": change, **field("key", key), **field("value", value)})
+        for key in deletions:
+            session.printing.document({"change": "deleted", **field("key", key)})
+    elif changes or deletions:
+        changes += [("deleted", key, b"") for key in deletions]
+        rows = ((change, shown(key), shortened(value)) for change, key, value in changes)
+        session.printing.table(("CHANGE", "KEY", "VALUE"), rows, is_last_cut=True)
+
+
+def _print_counts(
+    session: Session, changed_count: int, unchanged_count: int, deleted_count: int | None, is_dry_run: bool
+) -> None:
+    counts = {"changed": changed_count, "unchanged": unchanged_count}
+    line = f"{changed_count} keys {'would change' if is_dry_run else 'changed'}, {unchanged_count} unchanged"
+    if deleted_count is not None:
+        counts["deleted"] = deleted_count
+        line += f", {deleted_count} {'would be deleted' if is_dry_run else 'deleted'}"
+    if session.printing.is_json:
+        session.printing.document(counts)
+    else:
+        session.printing.line(line)
+
+
+@click.command("export")
+@click.option("--prefix", default="", help="Write only the keys with this prefix, and remove it from their names.")
+@click.option(
+    "--format", "kind", type=click.Choice(list(WRITERS)), default="json", show_default=True, help="Format of the output."
+)
+@pass_session
+def export_keys(session: Session, prefix: str, kind: str) -> None:
+    """Write keys with their values to stdout, as they are at one revision, for `hraft import`.
+
+    Keys that expire are left out, such as locks. For a whole cluster, use `hraft backup`.
+    """
+    start, warn = bytes_of(prefix), partial(_warn, session)
+    pairs, _ = session.run(lambda client: read_prefix(session, client, start, "export", warn))
+    found = {pair.key[len(start) :]: pair.value for pair in pairs if pair.lease is None}
+    try:
+        data = file_of(found, kind, warn)
+    except ValueError as error:
+        session.fail(HraftError(str(error)))
+    session.printing.raw(data)

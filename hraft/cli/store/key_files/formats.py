@@ -1,0 +1,81 @@
+"""Chooses the format of a file, and reads or writes its keys.
+
+Files come from editors and spreadsheets, so they can have a byte order mark, UTF-16 and any line ends.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from pathlib import PurePath
+from typing import Final
+
+from hraft.cli.store.key_files.entries import Warn, quoted
+from hraft.cli.store.key_files.env import read_env, write_env
+from hraft.cli.store.key_files.nested import read_json, read_toml, write_json
+from hraft.cli.store.key_files.table import read_csv, write_csv
+from hraft.kv.json_input import in_utf8
+
+READERS: Final = {"json": read_json, "env": read_env, "csv": read_csv, "toml": read_toml}
+WRITERS: Final = {"json": write_json, "env": write_env, "csv": write_csv}
+#: Suffixes of formats that are not read, and what to do instead.
+_UNSUPPORTED: Final = {
+    **dict.fromkeys(("yaml", "yml"), "YAML is not supported; convert it to JSON, for example with `yq -o json`"),
+    **dict.fromkeys(("xlsx", "xls", "ods"), "it is a spreadsheet; save it as CSV in UTF-8"),
+    **{name: f".{name} files are not supported; convert it to JSON or TOML" for name in ("ini", "xml", "hcl", "properties")},
+}
+
+
+def read_keys(
+    data: bytes, name: str, kind: str | None, warn: Warn, key_for_variable: Callable[[bytes], bytes] | None = None
+) -> dict[bytes, bytes]:
+    """Return the keys of a file with their values. Raises ValueError.
+
+    `kind` is its format, by default that of its name. `key_for_variable` translates the names of an .env file.
+    """
+    kind = kind or _format_of(name)
+    try:
+        text = in_utf8(data).decode()
+    except ValueError as error:
+        raise ValueError("it is not text in UTF-8; save it as that, and a spreadsheet as CSV in UTF-8") from error
+    if kind not in ("env", "toml") and not text.strip():
+        raise ValueError("it is empty; check the command that has written it")
+    if kind is None and not re.match(r"\s*(\{|\[\s*[{\]])", text):
+        raise ValueError(f"its name does not show the format; pass --format with one of {', '.join(READERS)}")
+    found: dict[bytes, tuple[bytes, str]] = {}
+    try:
+        for written, value, where in READERS[kind or "json"](text, warn):
+            key = key_for_variable(written) if key_for_variable and kind == "env" else written
+            first_value, first_where = found.setdefault(key, (value, where))
+            if first_value != value and where:
+                raise ValueError(f"{where}: the key {quoted(key)} has another value in {first_where}")
+            if first_value != value:
+                raise ValueError(f"the key {quoted(key)} occurs twice, with different values")
+    except RecursionError as error:
+        raise ValueError("it is nested too deeply") from error
+    return {key: value for key, (value, _) in found.items()}
+
+
+def _format_of(name: str) -> str | None:
+    """Return the format that the name of a file shows. Raises ValueError for an unsupported one."""
+    parts = PurePath(name.lower()).name.split(".")
+    suffix = "csv" if parts[-1] == "tsv" else parts[-1]
+    if suffix in READERS:
+        return suffix
+    if suffix in _UNSUPPORTED:
+        raise ValueError(_UNSUPPORTED[suffix])
+    return "env" if "env" in parts else None  # .env.local
+
+
+def file_of(pairs: dict[bytes, bytes], kind: str, warn: Warn) -> bytes:
+    """Return a file with the keys and their values. Raises ValueError."""
+    try:
+        named = {key.decode(): value for key, value in pairs.items()}
+    except UnicodeDecodeError as error:
+        raise ValueError(f"the key {error.object!r:.80} is not text; use `hraft backup`") from error
+    if kind != "json" and "" in named:
+        # Consul creates such a key, without a value, for each folder.
+        if named.pop(""):
+            raise ValueError("the key that equals --prefix would have no name; pass a shorter prefix, or use --format json")
+        warn("the key that equals --prefix is left out, because it has neither a name nor a value")
+    return WRITERS[kind](named).encode()

@@ -1,0 +1,122 @@
+"""JSON and TOML. Nesting becomes keys like `a/b/c`, and values that are not strings become JSON text.
+
+Some names cannot be a part of a key, such as "/shop/". The key of their table has those entries as a JSON object.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import sys
+from base64 import b64decode, b64encode
+from collections.abc import Callable, Iterator
+from datetime import date, time
+from functools import cache
+from typing import Any
+
+import msgspec
+
+from hraft.cli.store.key_files.entries import Entry, Warn, quoted
+from hraft.cli.store.key_files.other_stores import is_of_etcd, read_consul, read_etcd
+from hraft.kv.json_input import object_of
+
+
+class String(bytes):
+    """A value that is a string in its file, and not the text of a number, a list or null."""
+
+
+class NonString(bytes):
+    """The JSON text of a value that is a number, a truth value, a list, an object or null in its file."""
+
+
+def read_json(text: str, warn: Warn) -> Iterator[Entry]:
+    """Read an object with keys and their values, or the output of Consul or etcd. Raises ValueError."""
+    raw = msgspec.Raw  # Numbers stay as they are written: 1.10 can be a version.
+    try:
+        found = json.loads(text, object_pairs_hook=object_of, parse_int=raw, parse_float=raw, parse_constant=raw)
+    except json.JSONDecodeError as error:
+        raise ValueError(f"it is not JSON, which has no comments and no comma after the last item: {error}") from error
+    if isinstance(found, list):
+        yield from read_consul(found, warn)
+    elif not isinstance(found, dict):
+        raise ValueError('write an object with the keys and their values, such as {"colour": "blue"}')
+    elif is_of_etcd(found):
+        yield from read_etcd(text, warn)
+    else:
+        for key, value in found.items():
+            is_binary = isinstance(value, dict) and value.keys() == {"base64"}
+            yield from _flattened(key, _binary(key, value) if is_binary else value, warn)
+
+
+def _binary(key: str, value: dict[str, Any]) -> bytes | dict[str, Any]:
+    """Decode what `write_json` writes for a value that is not text."""
+    try:
+        return b64decode(value["base64"], validate=True) if isinstance(value["base64"], str) else value
+    except ValueError as error:
+        raise ValueError(f"the value of {quoted(key)} is not base64") from error
+
+
+def read_toml(text: str, warn: Warn) -> Iterator[Entry]:
+    """Read the tables of a TOML file. Raises ValueError."""
+    if sys.version_info >= (3, 11):
+        import tomllib
+    else:
+        import tomli as tomllib
+
+    try:
+        found = tomllib.loads(text, parse_float=lambda number: msgspec.Raw(number.replace("_", "").lstrip("+")))
+    except tomllib.TOMLDecodeError as error:
+        near = re.search(r"at line (\d+)", str(error))
+        line = "" if near is None else ": " + quoted(text.split("\n")[int(near[1]) - 1])
+        raise ValueError(f"it is not TOML: {error}{line}") from error
+    for key, value in found.items():
+        yield from _flattened(key, value, warn)
+
+
+def _flattened(key: str, value: Any, warn: Warn) -> Iterator[Entry]:
+    if isinstance(value, dict) and value:
+        odd = {name: inner for name, inner in value.items() if not _fits_into_key(name, inner)}
+        for name, inner in value.items():
+            if name not in odd:
+                yield from _flattened(f"{key}/{name}", inner, warn)
+        if not odd:
+            return
+        value = odd
+    if isinstance(value, date | time):
+        value = value.isoformat()
+    try:
+        if isinstance(value, dict | list):
+            value = _finite(value, cache(lambda: warn(f"JSON has no inf and nan, so {quoted(key)} has them as strings")))
+        value = String(value.encode()) if isinstance(value, str) else value
+        yield key.encode(), value if isinstance(value, bytes) else NonString(msgspec.json.encode(value)), ""
+    except UnicodeEncodeError as error:
+        raise ValueError(f"the key {quoted(key)} or its value has half of a surrogate pair, which is not text") from error
+
+
+def _fits_into_key(name: str, value: Any) -> bool:
+    """Return whether a reader of the keys can tell where the name of an entry ends."""
+    return bool(name) and not name.endswith("/") and not ("/" in name and isinstance(value, dict))
+
+
+def _finite(value: Any, warn: Callable[[], None]) -> Any:
+    """Return a list or an object with strings in place of the numbers that JSON does not have."""
+    if isinstance(value, dict):
+        return {name: _finite(inner, warn) for name, inner in value.items()}
+    if isinstance(value, list):
+        return [_finite(inner, warn) for inner in value]
+    if isinstance(value, msgspec.Raw) and bytes(value).lstrip(b"-").isalpha():
+        warn()
+        return str(float(bytes(value)))
+    return value
+
+
+def write_json(pairs: dict[str, bytes]) -> str:
+    """Return an object with one line for each key. Values that are not text are in base64."""
+
+    def written(value: bytes) -> Any:
+        try:
+            return value.decode()
+        except UnicodeDecodeError:
+            return {"base64": b64encode(value).decode()}
+
+    return json.dumps({key: written(value) for key, value in pairs.items()}, indent=2, ensure_ascii=False) + "\n"

@@ -1,0 +1,67 @@
+"""The output of `consul kv export` and of `etcdctl get -w json`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import msgspec
+
+from hraft.cli.store.key_files.entries import Entry, Incomplete, Omitted, Warn, quoted
+
+
+class _ConsulPair(msgspec.Struct, frozen=True):
+    key: str
+    value: bytes
+    #: Required, so that the values of other lists are not taken for base64.
+    flags: int
+
+
+class _EtcdPair(msgspec.Struct, frozen=True):
+    key: bytes
+    value: bytes = b""
+    lease: int = 0
+
+
+class _EtcdRange(msgspec.Struct, frozen=True):
+    kvs: tuple[_EtcdPair, ...] = ()
+    count: int = 0
+
+
+def read_consul(found: list[Any], warn: Warn) -> Iterator[Entry]:
+    """Read the list that Consul exports. Raises ValueError."""
+    try:
+        pairs = msgspec.json.decode(msgspec.json.encode(found), type=list[_ConsulPair])
+    except msgspec.MsgspecError as error:
+        raise ValueError(
+            f'the list is not that of `consul kv export` ({error}); write an object, such as {{"colour": "blue"}}'
+        ) from error
+    if flagged := [pair.key for pair in pairs if pair.flags]:
+        warn(f"the flags of {len(flagged)} keys are left out, such as those of {quoted(flagged[0])}")
+    for number, pair in enumerate(pairs, 1):
+        yield pair.key.encode(), pair.value, f"item {number}"
+
+
+def is_of_etcd(found: dict[str, Any]) -> bool:
+    """Return whether a JSON object is a response of etcd."""
+    return isinstance(found.get("header"), dict) and {"cluster_id", "revision"} <= found["header"].keys()
+
+
+def read_etcd(text: str, warn: Warn) -> Iterator[Entry]:
+    """Read the keys of a response, except for those that expire. Raises ValueError."""
+    try:
+        found = msgspec.json.decode(text, type=_EtcdRange, strict=False)  # The JSON gateway writes numbers as strings.
+    except msgspec.MsgspecError as error:
+        raise ValueError(f"it is not the output of `etcdctl get -w json`: {error}") from error
+    if found.count and not found.kvs:
+        raise ValueError("it has no keys; run `etcdctl get` without --count-only")
+    has_values = any(pair.value for pair in found.kvs)
+    if found.kvs and not has_values:  # etcd omits empty values, so the output cannot tell.
+        warn("all values are empty; if they should not be, run `etcdctl get` without --keys-only, and import that")
+    if found.count > len(found.kvs):
+        warn(Incomplete(f"it has only {len(found.kvs)} of {found.count} keys; run `etcdctl get` without --limit to get all"))
+    if expiring := [pair.key for pair in found.kvs if pair.lease]:
+        warn(f"{len(expiring)} keys with a lease are left out, such as {quoted(expiring[0])}; `hraft import-etcd` copies them")
+    for number, pair in enumerate(found.kvs, 1):
+        if not pair.lease:
+            yield pair.key, pair.value if has_values else Omitted(), f"item {number}"

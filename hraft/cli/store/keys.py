@@ -1,0 +1,327 @@
+"""The subcommands get, put, increment, del, ls, watch and txn."""
+
+from __future__ import annotations
+
+import json
+import math
+import sys
+from typing import IO, Any
+
+import click
+import msgspec
+
+from hraft.cli.duration_options import WholeSeconds
+from hraft.cli.printing import Printing, field, shortened, shown
+from hraft.cli.session import NO, Session, bytes_of, pass_session
+from hraft.cli.store.bulk_write import delete_in_parts
+from hraft.client.client import Client
+from hraft.client.errors import KeyNotFound
+from hraft.client.results import Change, Event, KeyValue
+from hraft.client.wire.messages import Request
+from hraft.errors import HraftError
+from hraft.kv.json_input import check_names, in_utf8
+
+LEVELS = click.Choice(["linearizable", "lease", "stale"])
+level_option = click.option(
+    "--level",
+    type=LEVELS,
+    default="linearizable",
+    show_default=True,
+    help="Consistency of the read; stale uses the local data of one node.",
+)
+
+
+def read_input(file: IO[bytes]) -> bytes:
+    """Read a file or stdin to its end."""
+    try:
+        if file.isatty():
+            click.echo("Type the data, then press Enter and Ctrl-D.", err=True)
+        return file.read()
+    except OSError as error:
+        name = "stdin" if file is sys.stdin.buffer else file.name
+        raise click.UsageError(f"{name} cannot be read: {error.strerror}") from error
+
+
+def record(pair: KeyValue, with_value: bool = True) -> dict[str, Any]:
+    """Return a key and its record as JSON fields."""
+    return {
+        **field("key", pair.key),
+        **(field("value", pair.value) if with_value else {}),
+        "create_revision": pair.create_revision,
+        "mod_revision": pair.mod_revision,
+        "version": pair.version,
+        "lease": pair.lease,
+    }
+
+
+@click.command()
+@click.argument("key")
+@level_option
+@click.option("--revision", type=click.IntRange(min=1), help="Print the value that the key had at this revision.")
+@click.option("--raw", is_flag=True, help="Print only the value, without a newline.")
+@click.option("--ttl", is_flag=True, help="Print the seconds until the key expires, or none, instead of the value.")
+@pass_session
+def get(session: Session, key: str, level: Any, revision: int | None, raw: bool, ttl: bool) -> None:
+    """Print the value of KEY; exit code 1 if it does not exist."""
+    if ttl and (raw or revision is not None):
+        raise click.UsageError("--ttl cannot be used with --raw or --revision")
+
+    async def body(client: Client) -> tuple[float | None, KeyValue | None]:
+        # In this order, a key that expires in between is missing, and not one that lives for ever.
+        return await client.ttl(bytes_of(key)) if ttl else None, await client.get(bytes_of(key), level=level, revision=revision)
+
+    (remaining_seconds, pair), printing = session.run(body), session.printing
+    if pair is None:
+        detail = f"key {shown(bytes_of(key))} {'does not exist' if revision is None else f'did not exist at revision {revision}'}"
+        session.fail(KeyNotFound(detail, "" if not printing.is_json else "key_not_found"))
+    if printing.is_json:
+        printing.document({**record(pair), "remaining": remaining_seconds} if ttl else record(pair))
+    elif ttl:
+        printing.line("none" if remaining_seconds is None else str(math.ceil(remaining_seconds)))
+    elif raw:
+        printing.raw(pair.value)
+    elif printing.is_terminal:
+        printing.line(shown(pair.value))
+    else:
+        printing.raw(pair.value + b"\n")
+
+
+@click.command()
+@click.argument("key")
+@click.argument("value", required=False)
+@click.option("--lease", type=click.IntRange(min=1), help="Attach the key to this lease, which deletes it on expiry.")
+@click.option("--ttl", type=WholeSeconds(min=1), help="Delete the key after this many seconds, unless it is set again.")
+@click.option(
+    "--if-revision", type=click.IntRange(min=1), help="Write only if this is the revision of the last change of the key."
+)
+@click.option("--if-absent", is_flag=True, help="Write only if the key does not exist.")
+@pass_session
+def put(
+    session: Session,
+    key: str,
+    value: str | None,
+    lease: int | None,
+    ttl: int | None,
+    if_revision: int | None,
+    if_absent: bool,
+) -> None:
+    """Set KEY to VALUE, or to the data on stdin. Returns when a majority of the voters has stored it on disk."""
+    if if_absent and if_revision is not None:
+        raise click.UsageError("use either --if-absent or --if-revision, not both")
+    if lease is not None and ttl is not None:
+        raise click.UsageError("use either --lease or --ttl, not both")
+    data = read_input(sys.stdin.buffer) if value is None else bytes_of(value)
+
+    async def body(client: Client) -> Any:
+        return await client.put(bytes_of(key), data, lease=lease, ttl_seconds=ttl, if_revision=if_revision, if_absent=if_absent)
+
+    result, printing = session.run(body), session.printing
+    if printing.is_json:
+        printing.document({**field("key", result.key), "revision": result.revision, "version": result.version})
+    elif printing.is_terminal:
+        printing.line(f"revision {result.revision}")
+
+
+@click.command()
+@click.argument("key")
+@click.option("--by", type=int, default=1, show_default=True, help="The number to add; it can be negative.")
+@click.option("--ttl", type=WholeSeconds(min=1), help="Delete the key after this many seconds, unless it expires already.")
+@pass_session
+def increment(session: Session, key: str, by: int, ttl: int | None) -> None:
+    """Add 1 to the number in KEY atomically, and print the sum. A missing key counts as 0."""
+
+    async def body(client: Client) -> int:
+        return await client.increment(bytes_of(key), by, ttl_seconds=ttl)
+
+    total = session.run(body)
+    if session.printing.is_json:
+        session.printing.document({**field("key", bytes_of(key)), "value": total})
+    else:
+        session.printing.line(str(total))
+
+
+@click.command("del")
+@click.argument("keys", nargs=-1)
+@click.option("--prefix", help="Delete all keys with this prefix atomically.")
+@click.option(
+    "--if-revision",
+    type=click.IntRange(min=1),
+    help="Delete only if this is the revision of the last change of the key; requires a single key.",
+)
+@click.option("--yes", "is_agreed", is_flag=True, help="Confirm an empty --prefix, which deletes every key in the store.")
+@click.option("--in-parts", is_flag=True, help="Delete a --prefix with any number of keys, in order and not atomically.")
+@pass_session
+def delete(
+    session: Session, keys: tuple[str, ...], prefix: str | None, if_revision: int | None, is_agreed: bool, in_parts: bool
+) -> None:
+    """Delete KEYS. Exit code 1 if none of them existed."""
+    if bool(keys) == (prefix is not None):
+        raise click.UsageError("pass either keys or a --prefix")
+    if if_revision is not None and len(keys) != 1:
+        raise click.UsageError("--if-revision requires a single key")
+    if in_parts and prefix is None:
+        raise click.UsageError("--in-parts requires --prefix")
+    if prefix == "" and not is_agreed:
+        session.fail(HraftError("an empty --prefix deletes every key in the store, including locks; confirm it with --yes"))
+
+    async def body(client: Client) -> tuple[int, int]:
+        if prefix is not None and in_parts:
+            return await delete_in_parts(session, client, bytes_of(prefix))
+        if prefix is not None:
+            result = await client.delete_prefix(bytes_of(prefix), all_keys=is_agreed)
+            return result.deleted_count, result.revision
+        deleted_count = revision = 0
+        for key in keys:
+            result = await client.delete(bytes_of(key), if_revision=if_revision)
+            deleted_count, revision = deleted_count + result.deleted_count, result.revision
+        return deleted_count, revision
+
+    deleted_count, revision = session.run(body)
+    if session.printing.is_json:
+        session.printing.document({"deleted": deleted_count, "revision": revision})
+    elif session.printing.is_terminal:
+        session.printing.line(f"{deleted_count} deleted")
+    sys.exit(0 if deleted_count else NO)
+
+
+@click.command("ls")
+@click.argument("prefix", default="")
+@click.option("--keys-only", "-k", is_flag=True, help="Without values.")
+@click.option("--limit", type=click.IntRange(min=1), help="Maximum number of keys.")
+@click.option("--count", "only_count", is_flag=True, help="Print only the number of keys.")
+@level_option
+@pass_session
+def list_keys(session: Session, prefix: str, keys_only: bool, limit: int | None, only_count: bool, level: Any) -> None:
+    """List the keys with the prefix PREFIX in byte order."""
+    printing = session.printing
+
+    async def count(client: Client) -> None:
+        found = await client.count(bytes_of(prefix))
+        if printing.is_json:
+            printing.document({"count": found})
+        else:
+            printing.line(str(found))
+
+    async def body(client: Client) -> None:
+        rows, left = [], limit
+        async for pair in client.items(bytes_of(prefix), keys_only=keys_only, level=level):
+            if left is not None:
+                if left == 0:
+                    break
+                left -= 1
+            if printing.is_json:
+                printing.document(record(pair, with_value=not keys_only))
+            elif printing.is_terminal:
+                rows.append(_row(pair, keys_only))
+            else:
+                printing.line("\t".join((shown(pair.key), *(() if keys_only else (shown(pair.value),)))))
+        if rows:
+            printing.table(("KEY", "REVISION", *(() if keys_only else ("VALUE",))), rows, is_last_cut=not keys_only)
+
+    session.run(count if only_count else body)
+
+
+def _row(pair: KeyValue, keys_only: bool) -> tuple[str, ...]:
+    return (shown(pair.key), str(pair.mod_revision), *(() if keys_only else (shortened(pair.value),)))
+
+
+@click.command()
+@click.argument("key", required=False)
+@click.argument("command", nargs=-1, type=click.UNPROCESSED)
+@click.option("--prefix", help="Watch all keys with this prefix; an empty prefix means all keys.")
+@click.option("--since", type=click.IntRange(min=0), help="Start after this revision instead of now.")
+@click.option("--previous", is_flag=True, help="Also print the previous value.")
+@click.option("--count", "changes_limit", type=click.IntRange(min=1), help="Stop after this number of changes.")
+@click.option("--reload", is_flag=True, help="Run COMMAND at the start, and then once for each revision instead of each key.")
+@pass_session
+def watch(
+    session: Session,
+    key: str | None,
+    command: tuple[str, ...],
+    prefix: str | None,
+    since: int | None,
+    previous: bool,
+    changes_limit: int | None,
+    reload: bool,
+) -> None:
+    """Print each change of KEY, or of all keys with a prefix, until Ctrl-C. Reconnects to another node if one fails.
+
+    With a COMMAND (hraft watch --prefix config/ -- systemctl reload nginx), run it for each change instead, one after the other.
+    If a key changes again before its turn, only its last value counts. The command finds the change in HRAFT_CHANGE_KEY,
+    HRAFT_CHANGE_VALUE, HRAFT_CHANGE_TYPE (put or delete) and HRAFT_CHANGE_REVISION. The value is also on stdin, and only there if
+    it is too large for a variable or has NUL bytes. With --reload it gets none of these, and all revisions that arrive during a
+    run cause one more run.
+
+    With a COMMAND, the watch waits for nodes without a limit (with --count or --since, not at its start). After a restore from a
+    backup, it runs the command for the keys that differ (with --since, it fails).
+    """
+    if prefix is not None and key is not None:
+        command, key = (key, *command), None
+    if key is None and prefix is None:
+        raise click.UsageError("pass either a key or a --prefix")
+    if reload and (not command or since is not None):
+        raise click.UsageError("--reload requires a COMMAND, and cannot be used with --since")
+    one = None if key is None else bytes_of(key)
+    below = None if prefix is None else bytes_of(prefix)
+    if command:
+        from hraft.cli.store.change_command import run_for_changes
+
+        sys.exit(run_for_changes(session, command, one, below, since, changes_limit, reload))
+
+    async def body(client: Client) -> None:
+        changes_count = 0
+        async with client.watch(one, prefix=below, since=since, previous=previous) as changes:
+            async for change in changes:
+                for event in change.events:
+                    _print_event(session.printing, change, event, previous)
+                changes_count += 1
+                if changes_count == changes_limit:
+                    return
+
+    session.run(body)
+
+
+def _print_event(printing: Printing, change: Change, event: Event, previous: bool) -> None:
+    if printing.is_json:
+        fields: dict[str, Any] = {"type": event.kind, "revision": change.revision, **field("key", event.key)}
+        if event.record is not None:
+            fields.update(record(event.record))
+        if previous:
+            fields["previous"] = None if event.previous is None else record(event.previous)
+        printing.document(fields)
+        return
+    value = "" if event.record is None else f" {shown(event.record.value)}"
+    before = f"   (was {shown(event.previous.value)})" if event.previous is not None else ""
+    printing.line(f"{change.revision} {event.kind} {shown(event.key)}{value}{before}")
+
+
+# --- txn --------------------------------------------------------------------------------------------
+
+
+@click.command("txn")
+@click.argument("file", type=click.File("rb"), default="-")
+@pass_session
+def transact(session: Session, file: IO[bytes]) -> None:
+    """Run the transaction in FILE, or on stdin, atomically. Exit code 1 if a comparison failed.
+
+    \b
+    {"compare": [{"key": "a", "target": "version", "version": 0}],
+     "then":    [{"put": {"key": "a", "value": "1"}}],
+     "else":    [{"get": {"key": "a"}}]}
+    """
+    try:
+        text = in_utf8(read_input(file))
+        msgspec.json.decode(text)
+        check_names(text)
+    except (msgspec.DecodeError, RecursionError, ValueError) as error:
+        raise click.UsageError(f"the transaction is not valid JSON: {error}") from error
+
+    async def body(client: Client) -> Any:
+        return json.loads((await client._write(Request("POST", "/v1/txn", body=text, is_redirected=True))).body)
+
+    result = session.run(body)
+    if session.printing.is_json:
+        session.printing.document(result)
+    else:
+        session.printing.line(json.dumps(result, indent=2, ensure_ascii=False))
+    sys.exit(0 if result["succeeded"] else NO)

@@ -1,0 +1,121 @@
+"""An import that depends on the other keys of its prefix, because it prunes them or checks them with a model."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from hraft import limits
+from hraft.cli.session import Session
+from hraft.cli.store.bulk_write import PartlyWritten, Tally, check_permissions, fits_into_transaction, reporting, write_in_parts
+from hraft.cli.store.key_files.entries import Warn
+from hraft.cli.store.prefix_reading import read_prefix
+from hraft.client.client import Client
+from hraft.client.transactions import Compare, Comparison, Delete, Put
+from hraft.errors import HraftError
+
+if TYPE_CHECKING:
+    from hraft.cli.store.model_check import ModelCheck
+
+_ATTEMPTS_COUNT: Final = 5
+
+
+class Plan(NamedTuple):
+    """What an import has to do, and the comparisons that are true as long as that is right."""
+
+    #: Each with "new" or "changed".
+    changes: list[tuple[str, Put]]
+    deletions: list[bytes]
+    guards: list[Comparison]
+    #: Whether the guards notice each change that matters. A transaction can compare only so many keys.
+    is_guarded: bool
+
+
+class PrefixImport:
+    """Sets the keys of a file, which have their prefix. Keys that expire are never pruned."""
+
+    def __init__(
+        self,
+        session: Session,
+        prefix: bytes,
+        values: Mapping[bytes, bytes],
+        is_pruning: bool,
+        model: ModelCheck | None,
+        warn: Warn,
+    ) -> None:
+        self._session, self._prefix, self._values = session, prefix, values
+        self._is_pruning, self._model, self._warn = is_pruning, model, warn
+        self._permitted: set[bytes] = set()
+
+    async def plan(self, client: Client) -> Plan:
+        """Read the prefix, and check the state that it would have. Raises Forbidden or WrongKeys, and writes nothing."""
+        pairs, revision = await read_prefix(self._session, client, self._prefix, "import", self._warn)
+        present = {pair.key: (pair.value, pair.lease) for pair in pairs}
+        changes = [
+            ("changed" if key in present else "new", Put(key, value))
+            for key, value in self._values.items()
+            if present.get(key) != (value, None)
+        ]
+        others = [pair for pair in pairs if pair.key not in self._values]
+        deletions = [pair.key for pair in others if self._is_pruning and pair.lease is None]
+        unchecked = [key for key in (*self._values, *deletions) if key not in self._permitted]
+        await check_permissions(self._session, client, [Put(key, b"") for key in unchecked])
+        self._permitted.update(unchecked)
+        guards = [Compare(key).lease == 0 for key in deletions]
+        if self._model is None:
+            return Plan(changes, deletions, guards, is_guarded=True)
+        expiring = {pair.key for pair in others if pair.lease is not None}
+        kept = {pair.key: pair.value for pair in others if not self._is_pruning or pair.key in expiring}
+        self._model.check(self._values, kept, expiring)
+        if len(pairs) > limits.TRANSACTION_KEYS_COUNT - 2 * limits.TRANSACTION_OPERATIONS_COUNT:
+            return Plan(changes, deletions, guards, is_guarded=False)
+        # The comparison of a prefix sees only the keys that exist, so each key that must stay needs its own.
+        staying = [*kept, *(key for key, value in self._values.items() if present.get(key) == (value, None))]
+        guards = [Compare(self._prefix, is_prefix=True).mod_revision < revision + 1]
+        guards += [Compare(key).version > 0 for key in staying]
+        most_count = limits.TRANSACTION_OPERATIONS_COUNT
+        return Plan(changes, deletions, guards[:most_count], is_guarded=len(guards) <= most_count)
+
+    async def write(self, client: Client) -> tuple[int, int]:
+        """Return the numbers of keys that were set and deleted. Raises like `plan` and `write_keys`.
+
+        If the guards cannot vouch for the result, the prefix is read and checked again afterwards.
+        """
+        changed: set[str | bytes] = set()
+        deleted_count = 0
+        plan = await self.plan(client)
+        with reporting(self._session, len(plan.changes) + len(plan.deletions)) as tally:
+            for _ in range(_ATTEMPTS_COUNT):
+                if plan.changes or plan.deletions:
+                    count, is_guarded = await self._execute(client, plan, tally)
+                    if count is not None:
+                        changed.update(put.key for _, put in plan.changes)
+                        deleted_count += count
+                    if count is not None and (is_guarded or self._model is None):
+                        return len(changed), deleted_count
+                    plan = await self._plan_again(client, tally)
+                if not plan.changes and not plan.deletions:
+                    return len(changed), deleted_count
+            raise HraftError(f"other clients have changed keys with the prefix during each of {_ATTEMPTS_COUNT} attempts")
+
+    async def _execute(self, client: Client, plan: Plan, tally: Tally) -> tuple[int | None, bool]:
+        """Return the number of deleted keys, or None if a guard has failed, and whether the result is what was checked."""
+        puts = [put for _, put in plan.changes]
+        operations: list[Put | Delete] = [*puts, *map(Delete, plan.deletions)]
+        if not fits_into_transaction(operations, plan.guards):
+            _, deleted_count = await write_in_parts(self._session, client, puts, plan.deletions, tally, self._warn)
+            return deleted_count, False
+        tally.pending_count = len(operations)
+        is_done = (await client.txn(plan.guards, operations)).succeeded
+        tally.add(len(operations) if is_done else 0, has_changed=is_done)
+        return len(plan.deletions) if is_done else None, plan.is_guarded
+
+    async def _plan_again(self, client: Client, tally: Tally) -> Plan:
+        try:
+            return await self.plan(client)
+        except ValueError as error:
+            if not tally.has_changed:
+                raise
+            raise PartlyWritten(
+                "the keys were written, but with the changes of another client they do not fit the model"
+            ) from error

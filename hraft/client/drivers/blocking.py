@@ -1,0 +1,366 @@
+"""`BlockingDriver`: the I/O of `BlockingClient`, with http.client and threads.
+
+Its methods block instead of suspending, so a coroutine runs to its end in one step. A background task, such as the renewal of a
+lease, is a daemon thread.
+"""
+
+from __future__ import annotations
+
+import codecs
+import http.client
+import random
+import select
+import socket
+import ssl
+import threading
+import time
+from collections.abc import Callable, Coroutine, Iterator, Mapping
+from contextlib import contextmanager, nullcontext, suppress
+from time import sleep
+from typing import Any, TypeVar
+from urllib.parse import urlsplit
+from weakref import ref
+
+from hraft.client.drivers.disk import RealDisk
+from hraft.client.drivers.forks import NETWORK_SECONDS, delaying_forks, prepare_for_threads
+from hraft.client.drivers.interface import (
+    CLOSED_BY_NODE,
+    CONNECT_TIMEOUT,
+    CONNECT_TIMEOUT_SECONDS,
+    IDLE_SECONDS,
+    INCOMPLETE,
+    NOT_HTTP,
+    BackgroundTask,
+    Disk,
+    NoResponse,
+    NotSent,
+    ResponseLost,
+    ResponseStream,
+    is_refused_by_tls,
+    monotonic_seconds,
+    reason_of,
+    response_timeout,
+)
+from hraft.client.drivers.tls import TlsFiles
+
+_PIECE_BYTES = 64 * 1024
+_NO_DELAY = nullcontext()
+
+T = TypeVar("T")
+
+
+def run(call: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine that never suspends, and return its result."""
+    try:
+        call.send(None)
+    except StopIteration as end:
+        result: T = end.value
+        return result
+    call.close()
+    raise RuntimeError("a coroutine of the blocking client was suspended")
+
+
+class BlockingDriver:
+    """The I/O of the client with sockets and threads. Its methods never suspend a coroutine."""
+
+    is_blocking = True
+    disk: Disk = RealDisk()
+
+    def __init__(self, files: TlsFiles) -> None:
+        files.check()
+        for name in ("idna", "punycode"):  # Otherwise the thread of the first look-up would import them.
+            codecs.lookup(name)
+        self._files = files
+        #: Connections without a request, newest last, for each scheme and host, with the time when they became idle.
+        self._idle: dict[str, list[tuple[http.client.HTTPConnection, float]]] = {}
+        #: The responses that are not finished, by their id. Not a WeakSet: other threads can change this while it is read, and an
+        #: exception of a signal handler would be lost in the callbacks of a WeakSet.
+        self._streams: dict[int, ref[_ResponseStream]] = {}
+        #: Look-ups whose result nobody has taken. A slow one outlasts its attempt, and serves a later one.
+        self._lookups: dict[str, _Lookup] = {}
+        self._chance = random.Random()
+
+    def seconds(self) -> float:
+        return monotonic_seconds()
+
+    wall_seconds = staticmethod(time.time)
+
+    def random(self) -> float:
+        return self._chance.random()
+
+    def latch(self) -> _Latch:
+        return _Latch()
+
+    def start(self, task: BackgroundTask) -> None:
+        prepare_for_threads()
+        threading.Thread(target=lambda: run(task()), name="hraft-client", daemon=True).start()
+
+    async def in_thread(self, work: Callable[[], T]) -> T:
+        return work()
+
+    async def let_others_run(self) -> None:
+        sleep(0)  # Releases the interpreter lock.
+
+    async def send(
+        self, method: str, url: str, headers: Mapping[str, str], body: bytes | None, timeout_seconds: float
+    ) -> ResponseStream:
+        parts = urlsplit(url)
+        origin = f"{parts.scheme}://{parts.netloc}"
+        idle = self._idle_connection(origin)
+        connection = idle or self._connect(parts.scheme, parts.netloc, timeout_seconds)
+        stream = _ResponseStream(self, origin, connection)
+        self._streams[id(stream)] = ref(stream)
+        # With TLS 1.3, the end of the handshake arrives with the first response.
+        with delaying_forks(NETWORK_SECONDS) if idle is None and parts.scheme == "https" else _NO_DELAY:
+            stream.send(method, url[len(origin) :], headers, body, timeout_seconds)
+        return stream
+
+    async def close(self) -> None:
+        for reference in tuple(self._streams.values()):
+            if (stream := reference()) is not None:
+                stream.close()
+        self.close_idle_connections()
+
+    def close_idle_connections(self) -> None:
+        for connections in tuple(self._idle.values()):
+            with suppress(IndexError):  # One at a time, because other threads take them, too.
+                while True:
+                    connections.pop()[0].close()
+
+    def finished(self, stream: _ResponseStream) -> None:
+        """Keep the connection of a finished response for the next request, unless it is closed."""
+        self._streams.pop(id(stream), None)
+        if stream.connection.sock is not None:
+            self._idle.setdefault(stream.origin, []).append((stream.connection, self.seconds()))
+
+    def _idle_connection(self, origin: str) -> http.client.HTTPConnection | None:
+        connections = self._idle.get(origin, [])
+        while connections:
+            try:
+                connection, idle_since = connections.pop()
+            except IndexError:  # Another thread has taken it.
+                break
+            if self.seconds() - idle_since < IDLE_SECONDS and not _has_ended(connection):
+                return connection
+            connection.close()
+        return None
+
+    def _connect(self, scheme: str, netloc: str, timeout_seconds: float) -> http.client.HTTPConnection:
+        seconds = min(CONNECT_TIMEOUT_SECONDS, timeout_seconds)
+        connection = (
+            http.client.HTTPSConnection(netloc, timeout=seconds, context=self._files.context())
+            if scheme == "https"
+            else http.client.HTTPConnection(netloc, timeout=seconds)
+        )
+        connection.auto_open = 0  # It would connect again by itself if another thread closes it.
+        expires_at = self.seconds() + seconds
+        try:
+            connection.sock = self._open_socket(connection.host, connection.port, expires_at)
+            if scheme == "https":  # Certificates have names without the dot of the root.
+                context = self._files.context()
+                with delaying_forks(NETWORK_SECONDS):
+                    connection.sock = context.wrap_socket(connection.sock, server_hostname=connection.host.rstrip("."))
+        except BaseException as error:
+            connection.close()
+            if not _is_network_error(error, expires_at):
+                raise
+            if isinstance(error, TimeoutError):
+                raise NotSent(CONNECT_TIMEOUT, has_timed_out=True) from error
+            raise NotSent(reason_of(error)) from error
+        return connection
+
+    def _open_socket(self, host: str, port: int, expires_at: float) -> socket.socket:
+        """Connect to the first address of a host that accepts. Raises OSError."""
+        lookup = self._lookups.get(host) or self._lookups.setdefault(host, _Lookup(host))
+        if not lookup.done.wait(expires_at - self.seconds()):
+            raise TimeoutError
+        self._lookups.pop(host, None)
+        error: OSError = socket.gaierror(socket.EAI_NONAME, host)
+        for tried_count, address in enumerate(lookup.addresses):
+            remaining_seconds = max(0.001, expires_at - self.seconds())
+            began_at, share_seconds = self.seconds(), remaining_seconds / (len(lookup.addresses) - tried_count)
+            try:
+                opened = _connected_socket(address, port, share_seconds)
+            except OSError as failure:
+                if not _is_network_error(failure, began_at + share_seconds):
+                    raise
+                error = failure
+            else:
+                opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                opened.settimeout(max(0.001, expires_at - self.seconds()))
+                return opened
+        raise error
+
+
+def _connected_socket(address: str, port: int, timeout_seconds: float) -> socket.socket:
+    """Like `socket.create_connection`, but a fork waits for the look-up, which takes locks even for an address."""
+    with delaying_forks(NETWORK_SECONDS):
+        family, kind, protocol, _, target = socket.getaddrinfo(address, port, type=socket.SOCK_STREAM)[0]
+    opened = socket.socket(family, kind, protocol)
+    try:
+        opened.settimeout(timeout_seconds)
+        opened.connect(target)
+    except BaseException:
+        opened.close()
+        raise
+    return opened
+
+
+class _Lookup:
+    """Finds the addresses of a host in a thread, because `getaddrinfo` has no timeout."""
+
+    def __init__(self, host: str) -> None:
+        self.addresses: list[str] = []
+        self.done = threading.Event()
+        if ":" in host or host.replace(".", "").isdecimal():  # An address, which may have a scope.
+            self.addresses = [host]
+            self.done.set()
+            return
+        try:
+            threading.Thread(target=self._run, args=(host,), name="hraft-lookup", daemon=True).start()
+        except RuntimeError:  # The interpreter is ending, or has too many threads.
+            self._run(host)
+
+    def _run(self, host: str) -> None:
+        with suppress(OSError, UnicodeError), delaying_forks(NETWORK_SECONDS):
+            self.addresses = [str(found[4][0]) for found in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
+        self.done.set()
+
+
+def _has_ended(connection: http.client.HTTPConnection) -> bool:
+    """Return whether the node has closed an idle connection, for example because it was restarted."""
+    try:
+        if not hasattr(select, "poll"):  # On Windows, and under eventlet.
+            return bool(select.select([connection.sock], [], [], 0)[0])
+        poll = select.poll()
+        poll.register(connection.sock, select.POLLIN)
+    except (TypeError, ValueError):  # Another thread has closed it.
+        return True
+    return bool(poll.poll(0))
+
+
+#: A timer of another library, such as gevent, can end a timeout this much too early.
+_EARLY_SECONDS = 0.002
+
+
+def _is_network_error(error: BaseException, expires_at: float) -> bool:
+    """Return whether a connection has failed with this error, whose timeout was over at `expires_at`.
+
+    Any other exception belongs to the program and must reach it. Celery, for example, raises one in a signal handler when the
+    time limit of a task is over.
+    """
+    if isinstance(error, OSError) and error.errno is None and not isinstance(error, ssl.SSLError | http.client.HTTPException):
+        # Errors of the operating system have a number. A timeout of a socket has none, and always the same class.
+        return type(error) is TimeoutError and monotonic_seconds() >= expires_at - _EARLY_SECONDS
+    return isinstance(error, OSError | http.client.HTTPException)
+
+
+class _ResponseStream:
+    """See `hraft.client.drivers.interface.ResponseStream`."""
+
+    status: int
+    headers: Mapping[str, str]
+
+    def __init__(self, driver: BlockingDriver, origin: str, connection: http.client.HTTPConnection) -> None:
+        self.origin = origin
+        self.connection = connection
+        self._driver = driver
+        self._socket = connection.sock
+        self._is_done = self._is_cut_off = False
+
+    def send(self, method: str, target: str, headers: Mapping[str, str], body: bytes | None, timeout_seconds: float) -> None:
+        """Send the request, and wait for the headers of the response."""
+        timeout = response_timeout(timeout_seconds)
+        with self._errors(timeout, timeout_seconds, NotSent):  # A node ignores a request without its end.
+            self._socket.settimeout(timeout_seconds)
+            try:
+                self.connection.request(method, target, body, dict(headers))
+            except (ssl.SSLError, ConnectionError):
+                self._socket.recv(1)  # Raises the reason if the node has sent one, for example that it requires a certificate.
+                raise
+        with self._errors(timeout, timeout_seconds):
+            self._response = self.connection.getresponse()
+        self.status = self._response.status
+        self.headers = {name.lower(): value for name, value in self._response.headers.raw_items()}
+
+    async def read(self, timeout_seconds: float) -> bytes:
+        if self._is_cut_off:
+            raise ResponseLost("the client was closed")
+        if self._is_done:
+            return b""
+        with self._errors(f"no data for {timeout_seconds:.3g} s", timeout_seconds):
+            # With "Connection: close", newer Pythons close the socket together with the last byte (cpython#113199).
+            # And setting the timeout is a system call, and a change of threads.
+            if not self._response.isclosed() and self._socket.gettimeout() != timeout_seconds:
+                self._socket.settimeout(timeout_seconds)
+            data = self._response.read1(_PIECE_BYTES)
+            missing_bytes = self._response.length  # None without a Content-Length.
+            if self._is_cut_off or (missing_bytes and not data):
+                raise http.client.IncompleteRead(b"", missing_bytes)
+        if not data or missing_bytes == 0:
+            self._is_done = True
+            self._response.close()
+            self._driver.finished(self)
+        return data
+
+    def close(self) -> None:
+        if not self._is_done:
+            self._is_cut_off = self._is_done = True
+            with suppress(OSError, AttributeError):
+                # This ends a `read` in another thread. The method of a TLS socket would let that thread go on without TLS.
+                plain: Any = super(ssl.SSLSocket, self._socket) if isinstance(self._socket, ssl.SSLSocket) else self._socket
+                plain.shutdown(socket.SHUT_RDWR)
+            self.connection.close()
+            self._driver.finished(self)
+
+    @contextmanager
+    def _errors(self, timeout: str, timeout_seconds: float, kind: type[NoResponse] = ResponseLost) -> Iterator[None]:
+        """Close the connection after an exception, and raise those of the network as this kind of NoResponse."""
+        expires_at = monotonic_seconds() + timeout_seconds
+        try:
+            yield
+        except BaseException as error:
+            # A connection that another thread closes raises ValueError or AttributeError, depending on the moment.
+            was_closed = self._is_done or self._socket is None or self._socket.fileno() < 0
+            self.close()
+            cause = error.__context__ if isinstance(error, http.client.IncompleteRead) else None
+            if isinstance(cause, ValueError) and "invalid literal for int()" not in str(cause):
+                raise cause from None  # http.client takes any ValueError for a malformed chunk, also one of the program.
+            if not _is_network_error(error, expires_at) and not (was_closed and isinstance(error, ValueError | AttributeError)):
+                raise
+            if isinstance(error, TimeoutError):
+                raise kind(timeout, has_timed_out=True) from error
+            if isinstance(error, http.client.IncompleteRead):
+                raise kind(INCOMPLETE) from error
+            if isinstance(error, http.client.RemoteDisconnected):
+                raise kind(CLOSED_BY_NODE) from error
+            if isinstance(error, http.client.HTTPException):
+                raise kind(NOT_HTTP) from error
+            raise (NotSent if is_refused_by_tls(error) else kind)(reason_of(error)) from error
+
+
+class _Latch:
+    """See `hraft.client.drivers.interface.Latch`. Unlike an Event, it has no lock that a forked child could find held."""
+
+    def __init__(self) -> None:
+        self._is_set = False
+        self._waiting: list[threading.Lock] = []
+
+    def is_set(self) -> bool:
+        return self._is_set
+
+    def set(self) -> None:
+        self._is_set = True
+        for waiting in self._waiting.copy():
+            with suppress(RuntimeError):  # Another thread has released it.
+                waiting.release()
+
+    async def wait(self, timeout_seconds: float) -> None:
+        waiting = threading.Lock()
+        waiting.acquire()
+        self._waiting.append(waiting)
+        try:
+            if not self._is_set and timeout_seconds > 0:
+                waiting.acquire(timeout=timeout_seconds)
+        finally:
+            self._waiting.remove(waiting)

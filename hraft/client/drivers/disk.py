@@ -1,0 +1,127 @@
+"""`RealDisk`: the files of mirrors, which several threads and processes may read and replace at the same time."""
+
+from __future__ import annotations
+
+import errno
+import os
+import stat
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from time import monotonic, sleep
+
+from hraft.client.drivers.forks import delaying_forks
+from hraft.operating_system import fsync
+
+if sys.platform == "win32":
+    import msvcrt
+
+    def _try_lock(descriptor: int) -> None:
+        msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
+
+else:
+    try:
+        import fcntl
+    except ImportError:
+
+        def _try_lock(descriptor: int) -> None:
+            raise OSError(errno.ENOLCK, "this system has no file locks")
+
+    else:
+
+        def _try_lock(descriptor: int) -> None:
+            # A forked child would share a lock of `flock`, and keep it after its parent was killed.
+            fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+
+#: How long a writer waits for another one, and a fork for a reader or a writer.
+PATIENCE_SECONDS = 1.0
+_LOOK_SECONDS = 0.005
+_MODE = 0o600
+_FLAGS = os.O_WRONLY | os.O_CREAT | getattr(os, "O_BINARY", 0) | getattr(os, "O_NOFOLLOW", 0)
+#: A file lock belongs to a whole process, so its threads need another one. A child must not use those of its parent.
+_thread_locks: dict[tuple[int, str], threading.Lock] = {}
+
+
+class RealDisk:
+    """See `hraft.client.drivers.interface.Disk`."""
+
+    def read(self, path: str) -> bytes | None:
+        with delaying_forks(PATIENCE_SECONDS):
+            return _read(path)
+
+    def update(self, path: str, change: Callable[[bytes | None], bytes | None]) -> None:
+        path = os.path.realpath(path)
+        with suppress(FileNotFoundError):
+            _check_regular(path)
+        with _locked(f"{path}.lock"), delaying_forks(PATIENCE_SECONDS):
+            if (content := change(_read(path))) is not None:
+                _replace(path, content)
+
+
+def _check_regular(path: str) -> None:
+    """Raise OSError for a device, which must not be replaced, and for a pipe, which would block."""
+    if not stat.S_ISREG(os.stat(path).st_mode):
+        raise OSError(errno.EINVAL, "it is not a regular file")
+
+
+def _read(path: str) -> bytes | None:
+    try:
+        _check_regular(path)
+        with open(path, "rb", buffering=0) as file:
+            return file.readall()
+    except FileNotFoundError:
+        return None
+
+
+@contextmanager
+def _created(path: str, flags: int = 0) -> Iterator[int]:
+    """Open a file without a buffer, which a forked child could flush again."""
+    with delaying_forks(PATIENCE_SECONDS):
+        descriptor = os.open(path, _FLAGS | flags, _MODE)
+    try:
+        if hasattr(os, "fchmod"):
+            with suppress(OSError):  # The umask may have removed bits. Some file systems have no modes.
+                os.fchmod(descriptor, _MODE)
+        yield descriptor
+    finally:
+        os.close(descriptor)
+
+
+@contextmanager
+def _locked(path: str) -> Iterator[None]:
+    deadline, busy = monotonic() + PATIENCE_SECONDS, OSError(errno.EBUSY, "another writer holds its lock")
+    thread_lock = _thread_locks.setdefault((os.getpid(), path), threading.Lock())
+    if not thread_lock.acquire(timeout=PATIENCE_SECONDS):
+        raise busy
+    try:
+        with _created(path) as descriptor:
+            while True:
+                try:
+                    _try_lock(descriptor)
+                    break
+                except (BlockingIOError, PermissionError):
+                    if monotonic() >= deadline:
+                        raise busy from None
+                    sleep(_LOOK_SECONDS)
+            yield
+    finally:
+        thread_lock.release()
+
+
+def _replace(path: str, content: bytes) -> None:
+    temporary = f"{path}.new"  # All writers use one name, so each removes what a killed one has left.
+    with suppress(FileNotFoundError):
+        os.unlink(temporary)
+    try:
+        with _created(temporary, os.O_EXCL) as descriptor:
+            rest = memoryview(content)
+            while rest:
+                rest = rest[os.write(descriptor, rest) :]
+            fsync(descriptor)
+        os.replace(temporary, path)
+    except BaseException:
+        with suppress(OSError):
+            os.unlink(temporary)
+        raise

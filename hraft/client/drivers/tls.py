@@ -1,0 +1,110 @@
+"""TLS for the clients that use Python's ssl module."""
+
+from __future__ import annotations
+
+import os
+import ssl
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+
+from hraft.client.drivers.forks import delaying_forks
+from hraft.errors import CertificateUnusable
+from hraft.net.pem import PEM_FILE_BYTES, certificates_in, key_in
+from hraft.net.secrets import stamp_of_file
+
+#: The names of the files in error messages.
+LABELS = ("cert", "key", "cacert")
+
+
+class TlsFiles:
+    """The certificate files of a client. Renewed files are loaded for the next connection.
+
+    `cacert` has the certificate authorities of the nodes (default: those of the system). `cert` and `key` are the client's own
+    certificate. The defaults come from HRAFT_CACERT, HRAFT_CERT and HRAFT_KEY.
+    """
+
+    def __init__(self, cacert: str | None, cert: str | None, key: str | None) -> None:
+        self.cacert = cacert or os.environ.get("HRAFT_CACERT") or None
+        self.cert = cert or os.environ.get("HRAFT_CERT") or None
+        self.key = key or os.environ.get("HRAFT_KEY") or None
+        if (self.cert is None) != (self.key is None):
+            raise CertificateUnusable("cert and key are used together: pass both, or neither")
+        self._loaded: tuple[object, ssl.SSLContext] | None = None
+
+    def check(self) -> None:
+        """Load the files, if there are any. Raises CertificateUnusable."""
+        if self.cacert or self.cert:
+            self.context()
+
+    def context(self) -> ssl.SSLContext:
+        """Return the context for a new connection. Raises CertificateUnusable.
+
+        If renewed files cannot be loaded, this is still the previous context. A certificate and its key are seldom replaced at
+        the same moment.
+        """
+        stamps = tuple(stamp_of_file(path) for path in (self.cacert, self.cert, self.key) if path is not None)
+        if self._loaded is None or self._loaded[0] != stamps:
+            try:
+                with delaying_forks():
+                    self._loaded = stamps, self._load()
+            except CertificateUnusable:
+                if self._loaded is None:
+                    raise
+        return self._loaded[1]
+
+    def _load(self, wall_clock: Callable[[], float] = time.time) -> ssl.SSLContext:
+        chain: list[str] = []
+        authorities = key = ""
+        try:
+            if self.cacert is not None:
+                authorities = "".join(certificates_in(_read(self.cacert)))
+            if self.cert is not None and self.key is not None:
+                chain, key = certificates_in(_read(self.cert)), key_in(_read(self.key))
+            return _context(authorities, chain, key)
+        except (OSError, ValueError) as error:  # ssl.SSLError is an OSError.
+            # Finds the file and the reason, or the certificate of the key after others, but is slow to import.
+            from cryptography.hazmat.primitives.serialization import Encoding
+
+            from hraft.net.certificates import CertificateFiles, load
+
+            found = load(CertificateFiles(self.cert, self.key, self.cacert, LABELS), (), wall_clock())
+            ordered = [each.public_bytes(Encoding.PEM).decode() for each in found.chain]
+            try:
+                return _context(authorities, ordered, key)
+            except OSError:
+                raise CertificateUnusable(f"cacert {self.cacert}, cert {self.cert}, key {self.key}: {error}") from error
+
+
+def _read(path: str) -> bytes:
+    with open(path, "rb") as file:
+        return file.read(PEM_FILE_BYTES + 1)
+
+
+def _context(authorities: str, chain: list[str], key: str) -> ssl.SSLContext:
+    context = ssl.create_default_context(cadata=authorities or None)
+    # The defaults differ between versions of Python. These accept the same certificates as the nodes and curl.
+    context.verify_flags &= ~ssl.VerifyFlags.VERIFY_X509_STRICT
+    context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
+    if chain:
+        with _file("".join((*chain, key))) as path:
+            context.load_cert_chain(path)
+    return context
+
+
+@contextmanager
+def _file(text: str) -> Iterator[str]:
+    """Yield the path of a file with this text, because `ssl` reads certificates only from files. On Linux, it is in memory."""
+    if hasattr(os, "memfd_create"):
+        with open(os.memfd_create("hraft"), "w") as file:
+            file.write(text)
+            file.flush()
+            yield f"/proc/self/fd/{file.fileno()}"
+    else:
+        from tempfile import TemporaryDirectory
+
+        with TemporaryDirectory() as directory:  # Windows cannot open a NamedTemporaryFile a second time.
+            path = os.path.join(directory, "cert.pem")
+            with open(path, "w") as file:
+                file.write(text)
+            yield path

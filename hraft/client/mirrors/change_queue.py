@@ -1,0 +1,90 @@
+"""`ChangeQueue`: calls `on_change` in the background, so that a slow or failing callback never stops its mirror."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from inspect import isawaitable
+from threading import Lock
+
+from msgspec.structs import replace
+
+from hraft.client.results import Change, Event
+from hraft.client.routing.caller import Caller
+
+#: When so much has arrived while changes are waiting, they become one. So a callback that hangs does not use up the memory.
+WAITING_BYTES = 32 * 1024 * 1024
+#: Estimated memory of an event without its key and value.
+_EVENT_BYTES = 512
+
+
+def merged(events: Iterable[Event]) -> list[Event]:
+    """Return one event for each key that these events have changed in the end."""
+    last: dict[bytes, Event] = {}
+    for event in events:
+        last[event.key] = replace(event, previous=last[event.key].previous) if event.key in last else event
+    return [event for event in last.values() if event.record != event.previous]
+
+
+class ChangeQueue:
+    """Calls `callback` with each change, in order and one at a time. `name` is for the log. Any thread can use it."""
+
+    def __init__(self, caller: Caller, callback: Callable[[Change], object] | None, name: str) -> None:
+        self._caller = caller
+        self._callback = callback
+        self._name = name
+        self._waiting: deque[Change] = deque()
+        self._added_bytes = 0
+        self._is_delivering = False
+        self._guard = Lock()
+
+    def add(self, revision: int, events: list[Event]) -> None:
+        """Add the events of a revision, if there are any. This never runs the callback: call `deliver` afterwards."""
+        if self._callback is None or not events:
+            return
+        size_bytes = sum(_EVENT_BYTES + len(event.key) + len(event.record.value if event.record else b"") for event in events)
+        with self._guard:
+            self._added_bytes = self._added_bytes + size_bytes if self._waiting else 0
+            if self._added_bytes > WAITING_BYTES:
+                events = merged([*(event for change in self._waiting for event in change.events), *events])
+                self._waiting.clear()
+                self._added_bytes = 0
+            if events:
+                self._waiting.append(Change(revision, tuple(events)))
+
+    def deliver(self) -> None:
+        """Begin to call the callback with the waiting changes."""
+        with self._guard:
+            if self._is_delivering or not self._waiting:
+                return
+            self._is_delivering = True
+        try:
+            self._caller.driver.start(self._deliver)
+        except RuntimeError:  # There are too many threads. The next call tries again.
+            self._is_delivering = False
+            raise
+
+    def close(self) -> None:
+        """Make no further call."""
+        self._callback = None
+
+    async def _deliver(self) -> None:
+        while True:
+            with self._guard:
+                callback = self._callback
+                if callback is None or not self._waiting:
+                    self._is_delivering = False
+                    return
+                change = self._waiting.popleft()
+            try:
+                result = callback(change)
+                if isawaitable(result):
+                    await result
+            except Exception:
+                if self._callback is not None:  # Twisted's CancelledError is an Exception.
+                    with suppress(Exception):  # A handler of the log may fail, too.
+                        self._caller.log.write("exception", "%s has failed", self._name)
+            except BaseException:  # The next change begins anew.
+                self._is_delivering = False
+                raise

@@ -1,0 +1,12 @@
+"""Typed settings: the keys of a mirror become an instance of a model.
+
+**The keys give the same instance as their file would through the model's own library.** So this package only builds a document
+from what the keys say. Defaults, validators and the environment belong to msgspec or pydantic.
+
+`models` reads annotations and calls the libraries, `spellings` reads one value, `documents` puts the values together, `reasons`
+explains errors, and `reader` is what the others use.
+"""
+
+from hraft.client.mirrors.settings.reader import SettingsReader
+
+__all__ = ["SettingsReader"]

@@ -1,0 +1,145 @@
+"""Finds every place where a document does not fit its model, and says why, without showing a value."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
+from typing import Any, NamedTuple, get_args
+
+import msgspec
+
+from hraft.client.mirrors.settings.models import (
+    MISSING,
+    alternatives,
+    convert,
+    fields_of,
+    has_fields,
+    is_container,
+    is_pydantic,
+    item_annotation,
+    tag_of,
+)
+from hraft.durations import DURATION_EXAMPLES
+
+IS_MISSING = "it is missing, and has no default"
+_DURATION = f"expected a duration, such as {DURATION_EXAMPLES}"
+#: What msgspec says about a type, in the words of a person who types values.
+_EXPECTED = {
+    "bool": "expected on or off (or true, false, yes, no, 1, 0)",
+    "int": "expected a whole number",
+    "float": "expected a number",
+    "array": 'expected a list in JSON, such as ["a", "b"]',
+    "object": 'expected an object in JSON, such as {"a": 1}',
+    "duration": _DURATION,
+}
+#: The errors of pydantic itself whose message can contain the value.
+_WITH_VALUE = ("value_error", "assertion_error", "union_tag_invalid", "get_attribute_error", "iteration_error", "mapping_type")
+#: Shorter values of other keys are no secrets, and a message may contain them by chance.
+_SECRET_CHARACTERS_COUNT = 4
+
+
+class Mismatch(NamedTuple):
+    """`path` leads to the wrong part of the document. `may_show_values`: the reason is from the program, or quotes a value."""
+
+    path: tuple[str, ...]
+    reason: str
+    may_show_values: bool = False
+
+
+def mismatches(annotation: Any, document: object, error: Exception, path: tuple[str, ...] = ()) -> list[Mismatch]:
+    """Return all that is wrong with a document whose conversion has raised this error. msgspec stops at the first place."""
+    found = []
+    for name, inner_annotation, item in _parts(annotation, document):
+        if item is MISSING:
+            found.append(Mismatch((*path, name), IS_MISSING))
+            continue
+        try:
+            convert(inner_annotation, item)
+        except Exception as inner_error:
+            found += mismatches(inner_annotation, item, inner_error, (*path, name))
+    if found:
+        return found
+    cause = error.__cause__ if isinstance(error, msgspec.ValidationError) else error
+    if type(cause).__module__.startswith("pydantic") and hasattr(cause, "errors"):
+        return [_of_pydantic(each, document, path) for each in cause.errors()]  # type: ignore[union-attr]
+    return [_of_msgspec(error, path) if isinstance(error, msgspec.ValidationError) else _of_program(error, path)]
+
+
+def _parts(annotation: Any, document: object) -> Iterator[tuple[str, Any, object]]:
+    """Return the fields or entries that msgspec converts, each with its name and its annotation."""
+    containers = [kind for kind in alternatives(annotation) if is_container(kind)]
+    if not isinstance(document, dict) or is_pydantic(annotation) or any(map(is_pydantic, containers)):
+        return
+    for container in containers:
+        if not has_fields(container):
+            yield from ((name, item_annotation(container), item) for name, item in document.items())
+        elif (tag := tag_of(container)) is None or document.get(tag[0]) == tag[1]:
+            given = (field for field in fields_of(container) if field.is_required or field.names[0] in document)
+            yield from ((field.names[0], field.annotation, document.get(field.names[0], MISSING)) for field in given)
+
+
+def _of_pydantic(error: Mapping[str, Any], document: object, path: tuple[str, ...]) -> Mismatch:
+    is_missing = error["type"] == "missing"
+    for number, part in enumerate(error["loc"], 1):
+        # The other parts are the tags and the alternatives of unions.
+        if isinstance(document, dict) and (part in document or (is_missing and number == len(error["loc"]))):
+            path, document = (*path, str(part)), document.get(part)
+        elif number == 1 and isinstance(document, dict) and not path:  # From the environment.
+            path, document = (str(part),), None
+    if is_missing or error["type"] == "time_delta_parsing":
+        return Mismatch(path, IS_MISSING if is_missing else _DURATION)
+    own_types = get_args(sys.modules["pydantic_core"].core_schema.ErrorType)
+    return Mismatch(path, error["msg"], error["type"] in _WITH_VALUE or error["type"] not in own_types)
+
+
+def _of_msgspec(error: msgspec.ValidationError, path: tuple[str, ...]) -> Mismatch:
+    reason, _, place = str(error).partition(" - at `")
+    if error.__cause__ is not None:
+        return Mismatch(path, reason, True)
+    if place.startswith("$."):  # The tag of a union.
+        path = (*path, re.split(r"[.\[`]", place[2:])[0])
+    within = "in the list: " if re.match(r"\$\[\d", place) else ""
+    if missing := re.fullmatch(r"Object missing required field `(.*)`", reason):
+        return Mismatch(path, f"{within}{missing[1]} is missing") if within else Mismatch((*path, missing[1]), IS_MISSING)
+    if expected := re.fullmatch(r"Expected `(\w+)( \| null)?`, got `\w+`", reason):
+        return Mismatch(path, within + _EXPECTED.get(expected[1], reason))
+    if reason.startswith("Invalid enum value"):
+        return Mismatch(path, f"{within}expected one of the values that the model lists")
+    if reason.startswith("Invalid ISO8601 duration"):
+        return Mismatch(path, within + _DURATION)
+    return Mismatch(path, within + reason, not reason.startswith("Expected `"))
+
+
+def _of_program(error: Exception, path: tuple[str, ...]) -> Mismatch:
+    return Mismatch(path, f"{type(error).__name__}: {error}", True)
+
+
+def without_values(reason: str, values: Mapping[str, bytes], suspects: Collection[str]) -> str:
+    """Remove what may be a secret from a message: the values of the keys, and all quotations.
+
+    A quotation can be a secret that no key has in this form, such as one from the environment.
+    """
+    texts = {
+        text
+        for name, value in values.items()
+        for text in _texts(value)
+        if len(text) >= (1 if name in suspects else _SECRET_CHARACTERS_COUNT)
+    }
+    for text in sorted((text for text in texts if text.lower() in reason.lower()), key=len, reverse=True):
+        # The 19 in 0.19 is a part of another number.
+        reason = re.sub(rf"(?<!\w)(?<!\d\.){re.escape(text)}(?!\w|\.\d)", "...", reason, flags=re.IGNORECASE)
+    return " ".join(re.sub(r"""(?<!\w)b?(['"]).*?\1(?!\w)""", "...", reason, flags=re.DOTALL).split())
+
+
+def _texts(value: bytes) -> Iterator[str]:
+    """Return a value, and the texts and numbers in it if it is JSON."""
+    yield value.decode("utf-8", "replace").strip()
+    with suppress(msgspec.MsgspecError, ValueError, RecursionError):
+        parts = [msgspec.json.decode(value)]
+        for part in parts:
+            if isinstance(part, dict | list):
+                parts += part.values() if isinstance(part, dict) else part
+            else:
+                yield str(part).strip()

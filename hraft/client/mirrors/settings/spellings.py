@@ -1,0 +1,147 @@
+"""One value as people type it. The annotation says how to read it: `on` is a truth value for one field, and text for another.
+
+What cannot be read stays text, for the library to accept or to explain.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from types import NoneType
+from typing import Any, Literal, get_args, get_origin
+
+from hraft.client.mirrors.settings.models import MISSING, alternatives, is_class, is_container
+from hraft.durations import parse_seconds
+
+_TRUTH_VALUES = {
+    **dict.fromkeys(("true", "on", "yes", "1", "y", "t"), True),
+    **dict.fromkeys(("false", "off", "no", "0", "n", "f"), False),
+}
+#: What `hraft import` writes for a value that is not a string.
+_NOT_A_STRING = re.compile(r"true|false|null|-?(inf|nan|Infinity|NaN|[0-9][-+.:0-9eET]*)|[\[{].*[\]}]", re.DOTALL)
+_DATE_OR_INFINITE = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}(T.*)?|[0-9]{2}:[0-9]{2}:[0-9.]+|-?inf|-?nan")
+_DAY_AND_TIME = re.compile(r"(?:([0-9]{4}-[0-9]{2}-[0-9]{2})(?:[T ]|$))?(?:([0-9]{1,2}):([0-9]{2}))?")
+
+
+class Fraction(float):
+    """A number in JSON that has kept its digits for a Decimal."""
+
+    digits: str
+
+    def __init__(self, digits: str) -> None:
+        self.digits = digits
+
+
+class Spelling:
+    """How the values of one annotation are read."""
+
+    def __init__(self, annotation: Any) -> None:
+        self.kinds = alternatives(annotation)
+        self.is_any = any(kind in (Any, object) for kind in self.kinds)
+        #: The models and mappings among the kinds, and the lists, tuples and sets.
+        self.containers = [kind for kind in self.kinds if is_container(kind)]
+        self.lists = [kind for kind in self.kinds if _is_list(kind)]
+        self.choices = [choice for kind in self.kinds for choice in choices_of(kind)]
+        self._is_bytes = any(is_class(kind, bytes | bytearray) for kind in self.kinds)
+        self._is_text = self.is_any or str in self.kinds
+        self._is_optional = NoneType in self.kinds
+        self._scalars = [*self.kinds, *map(type, self.choices)]
+        others = [kind for kind in self.kinds if kind is not NoneType and not choices_of(kind)]
+        #: Whether some kinds, such as a Path, take text as it is; and whether some take other values.
+        self._takes_text = any(not self._is_structured(kind) for kind in others)
+        self._takes_others = self.is_any or any(self._is_structured(kind) for kind in self._scalars if kind is not NoneType)
+        self.is_only_text = self._takes_text and not self._takes_others
+
+    def _is_structured(self, kind: Any) -> bool:
+        return kind in (int, float, bool, Decimal, date, datetime, time, timedelta, *self.containers, *self.lists)
+
+    def read(self, value: bytes) -> object:
+        """Return the value of a key. JSON is decoded, with `Fraction` for its floats."""
+        try:
+            text = value.decode()
+        except UnicodeDecodeError:
+            return value
+        if self._is_optional and text == "null":  # As `hraft import` stores it.
+            return None
+        if self._is_bytes:
+            return value
+        if self._is_text:
+            if self.is_any or not (self.containers or self.lists):
+                return text
+            found = decoded(text.lstrip("\ufeff").strip())
+            return found if (self.lists if isinstance(found, list) else isinstance(found, dict) and self.containers) else text
+        if text in self.choices:
+            return text
+        text = text.lstrip("\ufeff").strip()
+        if text in self.choices:
+            return text
+        if self._is_optional and text.lower() in ("", "null", "none"):
+            return None
+        for number in (int, float):
+            if number in self._scalars:
+                with suppress(ValueError):
+                    return number(text)
+        if bool in self._scalars and text.lower() in _TRUTH_VALUES:
+            return _TRUTH_VALUES[text.lower()]
+        found = decoded(text)
+        return text if found is MISSING else found
+
+    def respelled(self, text: str) -> object:
+        """Return a text in a spelling that only one of the libraries reads, or neither, as a value that both take."""
+        if self._takes_text or text in self.choices:
+            return text
+        if bool in self.kinds and text.lower() in _TRUTH_VALUES and not text.isdigit():
+            return _TRUTH_VALUES[text.lower()]
+        with suppress(ValueError, OverflowError):
+            if (found := _DAY_AND_TIME.fullmatch(text)) is not None and text:
+                day, clock = found[1], time(int(found[2] or 0), int(found[3] or 0))
+                if not day and time in self.kinds:
+                    return clock
+                if day and datetime in self.kinds and (found[2] or date not in self.kinds):
+                    return datetime.combine(date.fromisoformat(day), clock)
+        with suppress(ValueError, OverflowError):
+            if timedelta in self.kinds:
+                return timedelta(seconds=parse_seconds(text))
+        return text
+
+    def number(self, number: Fraction) -> float | Decimal:
+        return Decimal(number.digits) if Decimal in self.kinds and float not in self.kinds else float(number)
+
+    def may_be_other(self, text: str, is_in_json: bool = False) -> bool:
+        """Return whether a value that stays text may have had another of the allowed types in its file."""
+        is_text = self._takes_text or text in self.choices
+        if not is_text or not self._takes_others:
+            return False
+        if is_in_json:
+            return _DATE_OR_INFINITE.fullmatch(text) is not None
+        is_truth_value = bool in self._scalars and text.strip().lower() in _TRUTH_VALUES
+        return is_truth_value or _NOT_A_STRING.fullmatch(text.strip()) is not None
+
+    def may_be_text(self, value: bytes, result: object) -> bool:
+        """Return whether a value that was read as `result` would be valid as the text that it is, too."""
+        return self._takes_text and not self._is_bytes and (not isinstance(result, str) or result.encode() != value)
+
+
+def decoded(text: str) -> object:
+    """Return a list or an object in JSON, or MISSING."""
+    if text.startswith(("[", "{")):
+        with suppress(ValueError, RecursionError):
+            return json.loads(text, parse_float=Fraction)
+    return MISSING
+
+
+def choices_of(kind: Any) -> Sequence[object]:
+    """Return the values of an Enum or a Literal."""
+    if is_class(kind, Enum):
+        return [member.value for member in kind]
+    return get_args(kind) if get_origin(kind) is Literal else ()
+
+
+def _is_list(kind: Any) -> bool:
+    base = get_origin(kind) or kind
+    return is_class(base, Collection) and not is_class(base, str | bytes | bytearray | Enum) and not is_container(kind)

@@ -1,0 +1,191 @@
+"""The queue behind locks, elections and jobs that run once.
+
+A queue has one key for each participant, `name/kind-<lease>`, attached to its lease. They are ordered by create_revision, as in
+etcd's recipe, and the first `limit` have their turn. `kind` allows a lock and an election with the same name. Other keys with the
+same prefix are ignored.
+
+The cost does not depend on the length of the queue. A participant watches only a few keys directly ahead of its own, and reads
+only keys that were there when it joined: no key can be added ahead of it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import cast
+
+from hraft.client.calls import Calls
+from hraft.client.drivers.interface import Latch
+from hraft.client.errors import Closed, Compacted, LeaseLost, Refused
+from hraft.client.recipes.leases import Lease
+from hraft.client.results import GetDone, KeyValue, PutDone
+from hraft.client.transactions import Fence, Get, Put, to_bytes
+from hraft.client.watch import DeadlineReached, Watch
+from hraft.lock_keys import read_holder
+
+#: The most keys at the end of the queue that the transaction of a join returns.
+_JOIN_KEYS_COUNT = 200
+#: The session of a client keeps the result of each write. So a queue with a higher limit is read after the join, and not in it.
+_NARROW_LIMIT = 4
+#: Ranges cannot be read backwards, but the id of a lease is a log index. So the end of a busy queue is among the keys whose lease
+#: is at most this many entries older, for each holder that the queue admits. In other cases, a join reads the whole queue.
+_RECENT_ENTRIES_COUNT = 24
+
+
+def queue_prefix(name: str | bytes, kind: str) -> bytes:
+    """Return the prefix of the keys of a queue."""
+    return to_bytes(name) + f"/{kind}-".encode()
+
+
+def is_entry(pair: KeyValue | None, prefix: bytes) -> bool:
+    """Return whether this is a key of the queue: it must be attached to the lease in its name."""
+    return pair is not None and pair.lease is not None and pair.key == prefix + b"%016x" % pair.lease
+
+
+def in_order(pairs: Iterable[KeyValue], prefix: bytes) -> list[KeyValue]:
+    """Return those keys that belong to the queue, in the order of their arrival."""
+    return sorted((pair for pair in pairs if is_entry(pair, prefix)), key=lambda pair: pair.create_revision)
+
+
+async def read_queue(
+    client: Calls, prefix: bytes, end: bytes = b"", keys_only: bool = False, start: bytes = b"", stopped: Latch | None = None
+) -> tuple[list[KeyValue], int]:
+    """Return the queue, or its keys in [start, end), and a revision after which a watch has all later changes.
+
+    A client that already waits passes `stopped`. It then tries until its deadline, even if all nodes refuse connections, and
+    raises Closed once `stopped` is set.
+    """
+    pairs: list[KeyValue] = []
+    after, revision = None, 0
+    while True:
+        page = await client._get_range(start or prefix, end or prefix + b"\xff", after, keys_only, stopped)
+        pairs += page.pairs
+        after, revision = page.next, revision or page.revision
+        if after is None:
+            return in_order(pairs, prefix), revision
+
+
+class QueueEntry:
+    """The key of one participant in a queue. `limit` is None if the values of the queue are not those of `LockHolder`."""
+
+    def __init__(self, client: Calls, prefix: bytes, lease: Lease, value: bytes, limit: int | None = None) -> None:
+        self._client = client
+        self._prefix = prefix
+        self._value = value
+        self._has_limits = limit is not None
+        self._limit = limit or 1
+        self.lease = lease
+        self.key = prefix + b"%016x" % lease.id
+        self._watch: Watch | None = None
+        #: Some keys that were ahead at `_revision`. There is no turn while `_blocking_count` of them exist.
+        self._ahead: set[bytes] = set()
+        self._blocking_count = self._limit
+        self._revision = 0
+        #: This key, and all that are ahead of it, are before this one.
+        self._end = prefix + b"\xff"
+        lease.on_lost(self.close)
+
+    @property
+    def must_wait(self) -> bool:
+        """Whether other participants were in the way when the queue was read last."""
+        return len(self._ahead) >= self._blocking_count
+
+    async def join(self) -> Fence:
+        """Add the key at the end of the queue. Its lease now depends on it.
+
+        Raises Refused if the queue has another limit, LeaseLost, and the errors of client calls.
+        """
+        recent_start = self._prefix + b"%016x" % max(0, self.lease.id - _RECENT_ENTRIES_COUNT * self._limit)
+        is_narrow = self._limit <= _NARROW_LIMIT
+        operations: tuple[Get | Put, ...] = (
+            Get(self._prefix, self._end, limit=min(self._limit, _NARROW_LIMIT), keys_only=not self._has_limits),
+            *([Get(recent_start, self._end, limit=_JOIN_KEYS_COUNT, keys_only=True)] if is_narrow else []),
+            Put(self.key, self._value, self.lease.id),
+        )
+        done = await self._client.txn((), operations)
+        oldest, put = cast("GetDone", done.results[0]), cast("PutDone", done.results[-1])
+        fence = Fence(self.key, put.record.create_revision)
+        self.lease._key = self.key
+        first, last, revision = in_order(oldest.pairs, self._prefix), [], done.revision
+        if is_narrow:
+            recent = cast("GetDone", done.results[1])
+            last = in_order(recent.pairs, self._prefix) if recent.count == len(recent.pairs) else []
+        elif oldest.count >= self._limit:
+            queue, revision = await self._read_queue(keys_only=True, start=recent_start)
+            last = [pair for pair in queue if pair.create_revision < fence.revision]
+        if oldest.count == len(oldest.pairs):
+            self._plan(first, done.revision)
+        elif first and len(last) >= self._limit:
+            self._plan_for_nearest(last, revision)
+        else:
+            first = await self._read(fence, with_values=self._has_limits and (self._limit > 1 or not first)) or first
+        if first and self._has_limits and (used := read_holder(first[0].value).limit) != self._limit:
+            name = self._prefix.rpartition(b"/")[0].decode("utf-8", "backslashreplace")
+            detail = f"the lock {name!r} is in use with a limit of {used}, and not {self._limit}"
+            raise Refused(f"{detail}: pass the same limit in all clients, or use another name", "different_limit")
+        return fence
+
+    async def wait_for_turn(self, fence: Fence, deadline: float | None) -> None:
+        """Wait for the turn. Raises DeadlineReached, LeaseLost, and the errors of client calls."""
+        while self.lease.is_held:
+            if not self.must_wait:
+                return
+            if deadline is not None and self._client._caller.driver.seconds() >= deadline:
+                raise DeadlineReached("not free")
+            await self._wait_for_departures(deadline)
+            if self.lease.is_held:
+                await self._read(fence, with_values=self._limit > 1)
+        raise LeaseLost("the lease was lost while waiting")
+
+    def close(self) -> None:
+        """Stop waiting."""
+        if (watch := self._watch) is not None:
+            watch.close()
+
+    async def _read_queue(self, keys_only: bool, start: bytes = b"", end: bytes = b"") -> tuple[list[KeyValue], int]:
+        """Read the queue, and wait through an outage for as long as the lease lasts. Raises LeaseLost."""
+        try:
+            return await read_queue(self._client, self._prefix, end, keys_only, start, stopped=self.lease._ended)
+        except Closed:
+            if self._client._caller.closed.is_set():
+                raise
+            raise LeaseLost("the lease was lost while waiting") from None
+
+    async def _read(self, fence: Fence, with_values: bool) -> list[KeyValue]:
+        """Read the keys ahead of this one, and return them if they have values. Raises LeaseLost if this key is gone."""
+        queue, revision = await self._read_queue(keys_only=not with_values, end=self._end)
+        if not any(pair.create_revision == fence.revision for pair in queue):
+            raise LeaseLost("its key in the queue was deleted")
+        ahead = [pair for pair in queue if pair.create_revision < fence.revision]
+        self._plan(ahead, revision)
+        return ahead if with_values else []
+
+    def _plan(self, ahead: list[KeyValue], revision: int) -> None:
+        """Choose the keys to wait for, among all that are ahead."""
+        self._plan_for_nearest(ahead, revision)
+        # A client with another limit, such as one of hraft 0.2, does not expect to share the lock with this one.
+        others = [pair for pair in ahead if read_holder(pair.value).limit != self._limit] if self._limit > 1 else []
+        if others:
+            self._ahead, self._blocking_count = {others[-1].key}, 1
+
+    def _plan_for_nearest(self, ahead: list[KeyValue], revision: int) -> None:
+        # Any `limit` keys would be correct. With these, `limit - 1` slow holders cannot cause more than one further read.
+        self._ahead, self._blocking_count = {pair.key for pair in ahead[1 - 2 * self._limit :]}, self._limit
+        self._revision = revision
+        self._end = max([self.key, *(pair.key for pair in ahead)]) + b"\0"
+
+    async def _wait_for_departures(self, deadline: float | None) -> None:
+        """Wait until the turn may have come, or until the cluster no longer has the changes since the queue was read."""
+        first, last = min(self._ahead), max(self._ahead)
+        if first == last:
+            watch = self._watch = self._client.watch(first, since=self._revision)
+        else:
+            watch = self._watch = self._client.watch(start=first, end=last + b"\0", since=self._revision)
+        watch._be_patient()
+        try:
+            while self.must_wait and self.lease.is_held and (change := await watch._next(deadline)):
+                self._ahead -= {event.key for event in change.events if not is_entry(event.record, self._prefix)}
+        except Compacted:
+            pass
+        finally:
+            watch.close()
+            self._watch = None

@@ -1,0 +1,493 @@
+"""`Caller`: one call with all its attempts. It goes on until there is a final response, or until the deadline.
+
+`endpoints` chooses the node of each attempt, `timeouts` its duration, and `outcomes` says what its response means.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from urllib.parse import urlsplit
+
+from msgspec.structs import replace
+
+from hraft.client.credentials import Credentials
+from hraft.client.drivers.interface import Driver, Latch, NoResponse, NotSent
+from hraft.client.errors import BadResponse, ClientError, Closed, OutcomeUnknown, Refused, Unavailable
+from hraft.client.routing.batches import Batches
+from hraft.client.routing.clusters import TWO_CLUSTERS, WRONG_CLUSTER, has_ids, has_same_ids
+from hraft.client.routing.endpoints import (
+    CLIENT_MEMBER_CHECK_SECONDS,
+    EndpointList,
+    Round,
+    Way,
+)
+from hraft.client.routing.event_log import EventLog
+from hraft.client.routing.outcomes import Verdict, classify, is_from_stranger, is_result_of_all_attempts
+from hraft.client.routing.timeouts import (
+    ResponseTimes,
+    Timeouts,
+    attempt_seconds,
+    pause_seconds,
+)
+from hraft.client.wire.encoding import read_cluster
+from hraft.client.wire.messages import Request, Response, error_from, problem_document
+
+#: With less time left than this, a call that certainly was not executed fails instead of being repeated. If the last attempt ran
+#: out of time, its outcome would be unknown.
+CLIENT_LAST_TRY_SECONDS = 1.0
+#: A call fails if all endpoints have refused connections for this time, which is enough for the restart of a node.
+CLIENT_REFUSED_SECONDS = 3.0
+#: How long a new client waits for an endpoint to find out whether all of them belong to the same cluster.
+CLIENT_CLUSTER_CHECK_SECONDS = 0.25
+#: Size of a response: a page of 4 MiB in which every byte is escaped, and some more.
+CLIENT_ANSWER_BYTES = 64 * 1024 * 1024
+#: The errors of a node that could not check the credentials, and so has done nothing.
+_UNCHECKED_LOGINS = ("logins_busy", "too_many_logins")
+_HEADER = "X-Hraft-Cluster"
+_ANONYMOUS = {"User-Agent": "hraft-client"}
+
+
+class Caller:
+    """Makes calls through a driver."""
+
+    def __init__(self, driver: Driver, endpoints: EndpointList, timeouts: Timeouts, credentials: Credentials | None) -> None:
+        self.driver = driver
+        self.endpoints = endpoints
+        self.timeouts = timeouts
+        self.closed = driver.latch()
+        self.log = EventLog(driver.seconds)
+        self.closed_reason = "the client or the watch was closed"
+        self.credentials = credentials
+        #: Watches and leases with the functions that stop them when the client is closed.
+        self.background_tasks: dict[object, Callable[[], object]] = {}
+        #: Called when a node did not respond in time, with its URL and the timeout in seconds.
+        self.on_timeout: dict[object, Callable[[str, float], object]] = {}
+        #: Why the last attempt of any call has failed, or None after a response. For messages to a waiting user.
+        self.last_error: str | None = None
+        #: The node that received the last request.
+        self.last_url = ""
+        #: When the oldest call without a result began, or None if there is none, and when it gives up at the latest.
+        self.waiting_since: float | None = None
+        self.waiting_until = 0.0
+        self._has_checked_clusters = len(endpoints) == 1
+        self.response_times = ResponseTimes()
+        self.calls_in_progress: set[object] = set()
+        self.batches = Batches(driver, self.exchange, self.closed, has_login=credentials is not None)
+
+    def stop_background_tasks(self) -> None:
+        """Stop all watches and the renewal of leases."""
+        tasks, self.background_tasks = self.background_tasks, {}
+        for stop in tasks.values():
+            stop()
+
+    def deadline(self, within_seconds: float | None = None) -> float:
+        """Return the deadline of a call that begins now, on the clock of the driver."""
+        return self.driver.seconds() + (self.timeouts.deadline_seconds if within_seconds is None else within_seconds)
+
+    async def call(
+        self,
+        request: Request,
+        deadline: float | None = None,
+        *,
+        is_patient: bool = False,
+        is_hasty: bool = False,
+        stopped: Latch | None = None,
+    ) -> Response:
+        """Make a call, and return the final response, which may be an error.
+
+        With `is_patient`, it goes on until the deadline even if all endpoints refuse connections; with `is_hasty`, it ends as
+        soon as they have. It ends early if `stopped` is set. Raises Unavailable, OutcomeUnknown, Closed.
+        """
+        until = self.deadline() if deadline is None else deadline
+        call = _Call(self, request, until, is_patient, is_hasty, stopped or self.closed)
+        try:
+            self.calls_in_progress.add(call)
+            return await call.run()
+        finally:
+            self.calls_in_progress.discard(call)
+
+    async def call_node(self, url: str, request: Request) -> Response:
+        """Send a read to this node only, once. Raises Unavailable, also if credentials would be sent without TLS."""
+        self.check_safe(url)
+        seconds = min(self.timeouts.timeout_seconds, self.timeouts.deadline_seconds)
+        self.waiting_since = self.driver.seconds()
+        self.waiting_until = self.waiting_since + seconds
+        try:
+            return await self.exchange(url, request, seconds, seconds)
+        except NoResponse as error:
+            raise Unavailable(f"{url}: {error}") from error
+        finally:
+            self.waiting_since = None
+
+    async def check_clusters(self, deadline: float) -> None:
+        """Before the first write, find out whether all endpoints belong to the same cluster. Raises Refused if they do not.
+
+        Otherwise each new client would write to the cluster that it happens to reach first. Endpoints that are down are skipped.
+        If one does not respond in time, the others are not checked, because the network may be slow.
+        """
+        if self._has_checked_clusters:
+            return
+        self._has_checked_clusters = True
+        clusters: dict[str, str] = {}
+        for url in self.endpoints.urls:
+            if self.closed.is_set():
+                return
+            seconds = max(0.001, min(CLIENT_CLUSTER_CHECK_SECONDS, (deadline - self.driver.seconds()) / 10))
+            try:
+                response = await self.exchange(url, Request("GET", "/livez"), seconds, seconds)
+            except (NoResponse, BadResponse) as error:
+                is_silent = isinstance(error, NoResponse) and error.has_timed_out
+                self.endpoints.failed(url, is_silent=is_silent)
+                if is_silent:
+                    return
+                continue
+            if response.cluster is None:
+                continue
+            # Only these responses are compared: a restore may have replaced the cluster of an earlier read.
+            clusters[url] = response.cluster
+            if len(set(clusters.values())) > 1:
+                self._has_checked_clusters = False
+                detail = f"{TWO_CLUSTERS}: {url} does not belong to that of the others; correct the endpoints"
+                raise Refused(detail, "two_clusters")
+            self.endpoints.is_in_cluster(url, response.cluster)
+
+    async def read_members(self, url: str, deadline: float) -> None:
+        """Read the list of members from a node that has just served a request, if that is due. Errors are ignored."""
+        seconds = min(CLIENT_MEMBER_CHECK_SECONDS, (deadline - self.driver.seconds()) / 2)
+        if seconds > 0 and not self.closed.is_set() and self.endpoints.begin_reading_members():
+            with suppress(ClientError):
+                response = await self.exchange(url, Request("GET", "/v1/cluster"), seconds, seconds)
+                if response.status == 200 and response.cluster == self.endpoints.cluster:
+                    members = read_cluster(response.body).members
+                    self.endpoints.members_reported([each.http_address for each in members if each.http_address], url)
+
+    def check_members(self, failed_url: str) -> None:
+        """Look for a member to replace the endpoint. This runs in the background, so unreachable members delay no call."""
+        if not self.closed.is_set():
+            for url in self.endpoints.begin_checking_members(failed_url):
+                self.driver.start(partial(self._check_member, url))
+
+    async def _check_member(self, url: str) -> None:
+        """Request the name of a member's cluster, without credentials."""
+        cluster, reason = None, "it does not belong to this cluster"
+        try:
+            stream = await self.driver.send("GET", f"{url}/livez", _ANONYMOUS, None, CLIENT_MEMBER_CHECK_SECONDS)
+            stream.close()
+            cluster = stream.headers.get("x-hraft-cluster")
+        except ClientError as error:
+            reason = str(error)
+        if not self.endpoints.member_checked(url, cluster) and not self.closed.is_set():
+            self.log_failure(url, f"{url}: {reason}")
+
+    def log_failure(self, url: str, reason: str) -> None:
+        """Note why a node did not serve a request. There is a warning if none does."""
+        self.log.failed(url, reason, (*self.endpoints.urls, *self.endpoints.members))
+
+    def check_safe(self, url: str) -> None:
+        """Raise Unavailable if credentials would be sent without TLS although all configured endpoints have it."""
+        if self.credentials is not None and self.endpoints.is_downgrade(url):
+            raise Unavailable(f"{url} has no TLS, unlike the configured endpoints, so no credentials are sent to it")
+
+    async def exchange(self, url: str, request: Request, silence_seconds: float, timeout_seconds: float) -> Response:
+        """Send a request to one node, once, and return the response.
+
+        If the node refuses the credentials, and their file has new ones, the request is sent once more with these.
+        The request fails if nothing arrives for `silence_seconds`, or after `timeout_seconds` in total. Raises NotSent,
+        ResponseLost, BadResponse.
+        """
+        deadline, credentials = self.driver.seconds() + timeout_seconds, self.credentials
+        response = await self._exchange(url, request, credentials, min(silence_seconds, timeout_seconds), deadline)
+        if response.status > 400 and self.credentials is not None and _refuses_login(response):
+            # Another call may have read the file already, so compare with what this one has sent.
+            renewed = self.credentials = self.credentials._read_again()
+            remaining_seconds = deadline - self.driver.seconds()
+            if renewed != credentials and not self.closed.is_set():
+                if remaining_seconds <= 0:
+                    raise NotSent("no time was left to send the new credentials")
+                return await self._exchange(url, request, renewed, min(silence_seconds, remaining_seconds), deadline)
+        return response
+
+    async def _exchange(
+        self, url: str, request: Request, credentials: Credentials | None, silence_seconds: float, deadline: float
+    ) -> Response:
+        self.last_url = url
+        target = f"{url}{request.path}{'?' if request.query else ''}{request.query}"
+        headers = _ANONYMOUS.copy()
+        if credentials is not None:
+            headers["Authorization"] = credentials.authorization
+        headers.update(request.headers)
+        if request.cluster is not None:
+            headers[_HEADER] = request.cluster
+        stream = await self.driver.send(request.method, target, headers, request.body, silence_seconds)
+        if request.is_streamed and stream.status == 200:
+            return Response(url, stream.status, stream.headers, stream=stream)
+        pieces, size_bytes = [], 0
+        try:
+            while piece := await stream.read(max(0.001, min(silence_seconds, deadline - self.driver.seconds()))):
+                pieces.append(piece)
+                size_bytes += len(piece)
+                if size_bytes > CLIENT_ANSWER_BYTES:
+                    raise BadResponse(f"the response is larger than {CLIENT_ANSWER_BYTES} bytes")
+        finally:
+            stream.close()
+        return Response(url, stream.status, stream.headers, b"".join(pieces))
+
+    def back_off(self, count: int) -> float:
+        """Return the pause after `count` rounds without success."""
+        return pause_seconds(count, self.driver.random())
+
+
+class _Call:
+    """One call with all its attempts."""
+
+    def __init__(
+        self, caller: Caller, request: Request, deadline: float, is_patient: bool, is_hasty: bool, stopped: Latch
+    ) -> None:
+        self._caller = caller
+        self._driver = caller.driver
+        self._request = request
+        self._started_at = caller.driver.seconds()
+        self._deadline = deadline
+        self._is_patient = is_patient
+        self._refused_seconds = 0.0 if is_hasty else CLIENT_REFUSED_SECONDS
+        self._stopped = stopped
+        #: Whether an attempt of this write may have been done.
+        self._has_unknown_outcome = False
+        self._rounds_count = 0
+        self._timeouts_count = 0
+        #: The endpoints that have refused the connection since the last response, with the reasons.
+        self._refusals: dict[str, str] = {}
+        #: The addresses whose last response was not from the API.
+        self._strangers: set[str] = set()
+        self._last_error = "nothing was tried"
+        if caller.waiting_since is None:
+            caller.waiting_since, caller.waiting_until = self._started_at, deadline
+
+    async def run(self) -> Response:
+        """Implement `Caller.call`."""
+        caller, request = self._caller, self._request
+        if request.method != "GET":
+            await caller.check_clusters(self._deadline)
+        ways = Round(caller.endpoints, request.is_write, request.is_redirected)
+        while True:
+            is_only_busy = True
+            while (way := ways.next()) is not None:
+                verdict, response = await self._attempt(ways, way)
+                if verdict is Verdict.FINAL and response is not None:
+                    caller.log.responded()
+                    caller.last_error = caller.waiting_since = None
+                    if caller.endpoints.are_members_due:
+                        await self._read_members(response)
+                    is_in_doubt = self._has_unknown_outcome and not is_result_of_all_attempts(request, response)
+                    return replace(response, had_unknown_outcome=True) if is_in_doubt else response
+                # A node that redirects on request has not failed, even if the redirect leads nowhere: it can still forward.
+                has_redirected = way.may_redirect and response is not None and response.status in (307, 421)
+                self._attempt_failed(way.url, verdict, has_redirected)
+                is_only_busy = is_only_busy and response is not None and response.status == 429
+            await self._pause(is_only_busy)
+            ways = Round(caller.endpoints, request.is_write)
+
+    async def _read_members(self, response: Response) -> None:
+        """Read them before the call returns, because the node may fail right after it."""
+        if response.status in (401, 403):  # Another request would count as another wrong login.
+            return
+        try:
+            await self._caller.read_members(response.url, self._deadline)
+        except BaseException:  # Cancelled, for example.
+            if response.stream is not None:
+                response.stream.close()
+            raise
+
+    # --- one attempt -----------------------------------------------------------------------------
+
+    async def _attempt(self, ways: Round, way: Way) -> tuple[Verdict, Response | None]:
+        """Send the request to one node, and report to the round what became of it."""
+        caller, request, sent_at = self._caller, self._request, self._driver.seconds()
+        silence_seconds, longest_seconds = self._timeouts(self._deadline - sent_at)
+        if request.cluster is None and request.method != "GET":
+            # The same for all attempts: if another cluster replaces this one meanwhile, ids in the request are not valid there.
+            request = self._request = replace(request, cluster=caller.endpoints.cluster)
+        if way.may_redirect:
+            request = replace(request, query=f"{request.query}&redirect" if request.query else "redirect")
+        self._strangers.discard(way.url)
+        try:
+            if len(caller.calls_in_progress) > caller.batches.alone_count:
+                response = await caller.batches.send(self, way.url, (request, silence_seconds, longest_seconds), self._deadline)
+                if response.had_unknown_outcome:
+                    self._has_unknown_outcome, response = True, replace(response, had_unknown_outcome=False)
+            else:
+                response = await caller.exchange(way.url, request, silence_seconds, longest_seconds)
+        except NoResponse as error:
+            return self._no_response(ways, way.url, error, silence_seconds), None
+        except BadResponse as error:
+            self._last_error = f"{way.url}: {error}"
+            ways.failed()
+            return Verdict.UNKNOWN, None
+        verdict = self._judge(ways, response)
+        if verdict is Verdict.FINAL:
+            if not request.is_slow:
+                caller.response_times.add(self._driver.seconds() - sent_at)
+            if way.may_redirect and response.status < 300:  # Another node would have redirected it.
+                caller.log.leader_is(way.url)
+        elif response.stream is not None:
+            response.stream.close()
+        return verdict, response
+
+    def _timeouts(self, remaining_seconds: float) -> tuple[float, float]:
+        """Return the longest silence and the longest duration of the next attempt. Raise the error if there is none."""
+        caller, request = self._caller, self._request
+        if self._stopped.is_set() or caller.closed.is_set():
+            raise self._deadline_error() if self._has_unknown_outcome else Closed(caller.closed_reason)
+        if remaining_seconds <= 0 or (self._may_give_up and remaining_seconds < self._last_try_seconds):
+            raise self._deadline_error()
+        longest_seconds = min(caller.timeouts.timeout_seconds, remaining_seconds)
+        # A short timeout only helps if the request can be retried.
+        if request.is_write and not request.is_repeatable:
+            return longest_seconds, longest_seconds
+        silence_seconds = attempt_seconds(
+            remaining_seconds,
+            self._timeouts_count,
+            longest_seconds,
+            request.is_slow,
+            usual_seconds=caller.response_times.longest_seconds,
+            calls_count=len(caller.calls_in_progress) - 1,
+            size_bytes=len(request.body or b""),
+        )
+        return silence_seconds, longest_seconds
+
+    def _no_response(self, ways: Round, url: str, error: NoResponse, waited_seconds: float) -> Verdict:
+        self._last_error = f"{url}: {error}"
+        is_sent = not isinstance(error, NotSent)
+        ways.failed(is_unreachable=not is_sent, is_silent=error.has_timed_out)
+        if is_sent or error.has_timed_out:
+            # What has ended this connection without notice, such as a balancer or a new network, has ended the others, too.
+            self._driver.close_idle_connections()
+        if error.has_timed_out:
+            self._timeouts_count += 1
+            for notify in list(self._caller.on_timeout.values()):
+                notify(url, waited_seconds)
+        if is_sent:
+            self._refusals.clear()
+            return Verdict.UNKNOWN
+        if not error.has_timed_out:
+            self._refusals[url] = str(error)
+        return Verdict.RETRY
+
+    def _judge(self, ways: Round, response: Response) -> Verdict:
+        """Return what a response means for the call. REDIRECT means that the round goes on with the leader."""
+        endpoints, request, url = self._caller.endpoints, self._request, response.url
+        problem = problem_document(response) if response.status >= 400 else {}
+        if is_from_stranger(response, problem):
+            return self._avoid_stranger(ways, response)
+        self._refusals.clear()
+        if not endpoints.is_in_cluster(url, response.cluster):
+            self._last_error = f"{TWO_CLUSTERS}: {url} does not belong to that of the others"
+            ways.failed()
+            return Verdict.RETRY if problem.get("code") == WRONG_CLUSTER else Verdict.UNKNOWN
+        if problem.get("code") == WRONG_CLUSTER:
+            if has_ids(request) and not has_same_ids(request.cluster, response.cluster):
+                return Verdict.FINAL
+            self._request = replace(request, cluster=response.cluster)
+            return Verdict.RETRY
+        verdict = classify(response.status, problem, request.is_write)
+        needs_proxy = problem.get("code") == "host_not_allowed" or (response.status == 401 and self._caller.credentials is None)
+        if needs_proxy and url not in endpoints.urls:
+            verdict = Verdict.RETRY  # The listed endpoints may be proxies that add the credentials, or change the host.
+        if verdict is Verdict.FINAL:
+            ways.served()
+            return verdict
+        self._last_error = f"{url}: {response.status} {problem.get('detail', '')}".rstrip()
+        if verdict is not Verdict.REDIRECT:
+            ways.failed()
+            return verdict
+        if ways.redirected(_origin(response.headers.get("location")) or response.headers.get("x-hraft-leader")):
+            return verdict
+        if response.status != 421:  # A kept connection may lead to another node than its name does now.
+            self._driver.close_idle_connections()
+        return Verdict.RETRY
+
+    def _avoid_stranger(self, ways: Round, response: Response) -> Verdict:
+        """Go on with another endpoint after a response that is not from the API. It is final if no endpoint is left."""
+        url, endpoints = response.url, self._caller.endpoints
+        self._last_error = str(error_from(response))
+        self._strangers.add(url)
+        self._refusals[url] = self._last_error.removeprefix(f"{url} ")
+        ways.failed(is_unreachable=True)
+        # Only a status of 4xx rejects a request. With another one, a proxy may have passed it on.
+        is_rejected = response.status >= 400
+        if not self._strangers.issuperset(endpoints.urls) or endpoints.reaches_members:
+            return Verdict.RETRY if is_rejected else Verdict.UNKNOWN
+        if self._has_unknown_outcome:
+            raise self._deadline_error()
+        return Verdict.FINAL
+
+    # --- between attempts ------------------------------------------------------------------------
+
+    def _attempt_failed(self, url: str, verdict: Verdict, has_redirected: bool) -> None:
+        """Report the failure. Raises OutcomeUnknown for a write that must not be sent again."""
+        caller = self._caller
+        caller.last_error = self._last_error
+        if verdict is not Verdict.REDIRECT and not has_redirected:
+            caller.log_failure(url, self._last_error)
+            caller.check_members(url)
+        refused_until = self._started_at + self._refused_seconds
+        caller.waiting_until = min(self._deadline, refused_until) if self._is_refused_everywhere else self._deadline
+        if verdict is Verdict.UNKNOWN and self._request.is_write:
+            self._has_unknown_outcome = True
+            if not self._request.is_repeatable:
+                raise self._deadline_error()
+
+    async def _pause(self, is_only_busy: bool) -> None:
+        """Pause after a round. Raises Unavailable or OutcomeUnknown if the call should not go on.
+
+        `is_only_busy` means that each node has reached a limit, to which new connections would add.
+        """
+        # Behind a balancer or a stale name, a kept connection would lead to the same failing node in each round.
+        if not is_only_busy:
+            self._driver.close_idle_connections()
+        seconds = self._caller.back_off(self._rounds_count)
+        self._rounds_count += 1
+        now = self._driver.seconds()
+        if now + seconds >= self._deadline:
+            raise self._deadline_error()
+        if self._may_give_up and self._is_refused_everywhere and now - self._started_at >= self._refused_seconds:
+            refusals = (f"{url}: {self._refusals[url]}" for url in self._caller.endpoints.urls)
+            raise Unavailable(f"no node can be reached: {'; '.join(refusals)}")
+        await self._stopped.wait(seconds)
+
+    @property
+    def _is_refused_everywhere(self) -> bool:
+        """Whether the call fails before its deadline, because all endpoints refuse connections."""
+        endpoints = self._caller.endpoints
+        return not self._is_patient and not endpoints.reaches_members and all(url in self._refusals for url in endpoints.urls)
+
+    @property
+    def _may_give_up(self) -> bool:
+        """Whether a last short attempt is pointless: every node was tried, and no outcome is unknown."""
+        return self._rounds_count > 0 and not self._has_unknown_outcome
+
+    @property
+    def _last_try_seconds(self) -> float:
+        # Calls with a short deadline need retries as well.
+        return min(CLIENT_LAST_TRY_SECONDS, (self._deadline - self._started_at) / 10)
+
+    def _deadline_error(self) -> ClientError:
+        call = f"{self._request.method} {self._request.path}"
+        if self._has_unknown_outcome:
+            return OutcomeUnknown(f"the outcome of {call} is unknown; last error: {self._last_error}")
+        return Unavailable(f"no response to {call} in time; last error: {self._last_error}")
+
+
+def _refuses_login(response: Response) -> bool:
+    is_unchecked = response.status in (429, 503) and problem_document(response).get("code") in _UNCHECKED_LOGINS
+    return response.status == 401 or is_unchecked
+
+
+def _origin(location: str | None) -> str | None:
+    try:
+        parts = urlsplit(location or "")
+    except ValueError:  # For example unbalanced brackets.
+        return None
+    return f"{parts.scheme}://{parts.netloc}" if parts.netloc else None

@@ -1,0 +1,71 @@
+"""What the clients log under "hraft" with the `logging` of Python: at most one line a minute for each kind of event."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterable
+
+from hraft.client.drivers.forks import delaying_forks
+
+_QUIET_SECONDS = 60.0
+
+
+class EventLog:
+    """Logs the state of a client's connections when it changes. `seconds` is the clock."""
+
+    def __init__(self, seconds: Callable[[], float]) -> None:
+        self._seconds = seconds
+        #: Whether anything is logged. The commands and nodes of hraft have their own messages.
+        self.is_enabled = True
+        self._logged_at: dict[str, float] = {}
+        #: Why each node has failed since the last response.
+        self._failures: dict[str, str] = {}
+        self._failing_since: float | None = None
+        self._leader: str | None = None
+
+    def write(self, level: str, text: str, *values: object) -> None:
+        """Log any event. Without a configuration of `logging`, as in a new FastAPI service, Python prints warnings to stderr.
+
+        A program that has not imported `logging` does not pay for the import.
+        """
+        logging = sys.modules.get("logging")
+        if logging is not None and self.is_enabled:
+            with delaying_forks():
+                getattr(logging.getLogger("hraft"), level)(text, *values)
+
+    def failed(self, url: str, reason: str, urls: Iterable[str]) -> None:
+        """A node did not serve a request. `urls` are the configured endpoints."""
+        self._failures[url] = reason
+        reasons = [self._failures.get(each, "") for each in urls]
+        if all(reasons) and self._is_due("failed"):
+            self._failing_since = self._failing_since or self._seconds()
+            self.write("warning", "no node serves requests: %s", "; ".join(reasons))
+
+    def responded(self) -> None:
+        """A node has served a request."""
+        if self._failures:
+            self._failures.clear()
+            since, self._failing_since = self._failing_since, None
+            if since is not None:
+                self.write("info", "nodes serve requests again after %.1f s", self._seconds() - since)
+
+    def leader_is(self, url: str) -> None:
+        """This node leads the cluster."""
+        if url != self._leader and (self._leader is None or self._is_due("leader")):
+            if self._leader is not None:
+                self.write("info", "the leader has changed from %s to %s", self._leader, url)
+            self._leader = url
+
+    def watch_resumed(self, old_url: str, url: str, revision: int | None) -> None:
+        """A watch has a new connection."""
+        if self._is_due("watch"):
+            self.write(
+                "info", "a watch has lost its connection to %s, and continues after revision %s at %s", old_url, revision, url
+            )
+
+    def _is_due(self, kind: str) -> bool:
+        now = self._seconds()
+        is_due = now - self._logged_at.get(kind, float("-inf")) >= _QUIET_SECONDS
+        if is_due:
+            self._logged_at[kind] = now
+        return is_due

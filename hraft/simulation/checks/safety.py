@@ -1,0 +1,532 @@
+"""Raft's safety properties, checked over all nodes of a world after every event.
+
+`MessageChecks` compares each message with the sender's disk, `CommittedLog` collects what the cluster has agreed on, and
+`SafetyChecks` observes the nodes. It only examines what has changed since its last check, so a long log costs nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from hraft.errors import ChangeRefused
+from hraft.node.health import STATE_DIFFERS
+from hraft.peers.interface import ChunkEnvelope
+from hraft.raft.invariants import Facts, check_state, check_step, facts
+from hraft.raft.quorum import is_majority
+from hraft.raft.state import RaftState
+from hraft.raft.types import (
+    ORIGIN,
+    AppendEntries,
+    AppendEntriesResponse,
+    Configuration,
+    Entry,
+    EntryId,
+    EntryKind,
+    Envelope,
+    HardState,
+    InstallSnapshotResponse,
+    InvariantBroken,
+    PreVote,
+    RequestVote,
+    RequestVoteResponse,
+    Role,
+    Snapshot,
+    TimeoutNow,
+)
+from hraft.simulation.checks.disk_check import DiskChecks
+from hraft.simulation.checks.marks import Marks
+from hraft.simulation.machine.node import Observer, SimulatedNode
+from hraft.simulation.machine.process import DelayedCall, VirtualClock
+from hraft.simulation.machine.trace import Violation
+
+
+class MessageChecks(Observer):
+    """Checks that the content of a message is durable on the sender's disk before it is sent (Section 3.8).
+
+    Votes are remembered, so a second vote in a term is found even if the node has crashed in between (E2).
+    """
+
+    def __init__(self, nodes: dict[str, SimulatedNode], disks: DiskChecks) -> None:
+        self._nodes = nodes
+        self._disks = disks
+        #: The candidate that each node has voted for in each term.
+        self._votes: dict[tuple[str, int], str] = {}
+
+    def message_sent(self, node: SimulatedNode, envelope: Envelope | ChunkEnvelope) -> None:
+        if node.running.process.is_dead:
+            raise Violation("a node sends nothing after a disk failure", f"{node.node_id} sends {envelope}")
+        message, expected = envelope.message, self._disks.expected(node)
+        if message.term < expected.hard_state.term:
+            # The sender's disk already prevents anything new in that old term. But a vote still counts if its candidate has
+            # not seen the later term yet.
+            if isinstance(message, RequestVoteResponse) and message.vote_granted:
+                self._record_vote(node, message.term, envelope.to)
+            return
+        if isinstance(message, AppendEntries):
+            if message.term > expected.hard_state.term:
+                raise self._violation("a leader's term is on its disk", node, envelope)
+        elif isinstance(message, AppendEntriesResponse):
+            if message.success:
+                self._check_acknowledged(node, message.match_index, envelope)
+        elif isinstance(message, RequestVoteResponse):
+            if message.vote_granted:
+                self._record_vote(node, message.term, envelope.to)
+                self._check_vote_on_disk(node, message.term, envelope.to, envelope)
+        elif isinstance(message, RequestVote):
+            self._record_vote(node, message.term, node.node_id)
+            self._check_vote_on_disk(node, message.term, node.node_id, envelope)
+            self._check_candidate_log(node, message, envelope)
+        elif isinstance(message, PreVote):
+            self._check_candidate_log(node, message, envelope)
+        elif isinstance(message, InstallSnapshotResponse):
+            self._check_acknowledged(node, message.match_index, envelope)
+        elif isinstance(message, TimeoutNow):
+            self._check_transfer(node, envelope)
+
+    def has_voted(self, node_id: str, term: int, candidate: str) -> bool:
+        """Return whether that node has sent a vote for the candidate."""
+        return self._votes.get((node_id, term)) == candidate
+
+    def _record_vote(self, node: SimulatedNode, term: int, candidate: str) -> None:
+        if node.is_wiped:
+            raise Violation("a node with a wiped disk does not vote", f"{node.node_id}: {candidate}, term {term}")
+        before = self._votes.setdefault((node.node_id, term), candidate)
+        if before != candidate:
+            raise Violation("one vote a term", f"{node.node_id} voted for {before} and for {candidate} in term {term}")
+
+    def _check_vote_on_disk(self, node: SimulatedNode, term: int, candidate: str, envelope: Envelope | ChunkEnvelope) -> None:
+        if self._disks.expected(node).hard_state != HardState(term, candidate):
+            raise self._violation("a vote is on disk before it is sent", node, envelope)
+
+    def _check_acknowledged(self, node: SimulatedNode, match_index: int, envelope: Envelope | ChunkEnvelope) -> None:
+        log, expected = node.state.log, self._disks.expected(node)
+        # After a change of term, the log in memory may have other entries at these indexes, which are not saved yet.
+        is_present = envelope.message.term == node.state.term and match_index > log.base.index
+        if max(expected.last_index, expected.snapshot_id.index) < match_index or (
+            is_present and not expected.holds(match_index, log.term_at(match_index))
+        ):
+            raise self._violation("acknowledged entries are on disk", node, envelope)
+
+    def _check_candidate_log(
+        self, node: SimulatedNode, message: RequestVote | PreVote, envelope: Envelope | ChunkEnvelope
+    ) -> None:
+        if node.role not in (Role.PRE_CANDIDATE, Role.CANDIDATE):
+            return  # It has lost the election in the meantime, so the responses do not count.
+        if message.last_log_index and not self._disks.expected(node).holds(message.last_log_index, message.last_log_term):
+            raise self._violation("a candidate has its log on disk", node, envelope)
+
+    def _check_transfer(self, node: SimulatedNode, envelope: Envelope | ChunkEnvelope) -> None:
+        if envelope.message.term != node.state.term:
+            return  # A later leader has changed the log in the same turn. The target ignores the message.
+        last = node.state.log.last
+        target, leading = self._nodes[envelope.to], node.state.leadership
+        if leading is not None and leading.transfer is None:
+            # The leader has given up in the same turn, and may have accepted entries since. The others do not elect the target
+            # without them.
+            return
+        if target.is_wiped and (leading is None or not leading.progress[envelope.to].is_wiped):
+            return  # The leader cannot have noticed yet that the disk was wiped.
+        if not self._disks.expected(target).holds(last.index, last.term):
+            raise self._violation("leadership is transferred to a node with the whole log on disk", node, envelope)
+
+    def _violation(self, rule: str, node: SimulatedNode, envelope: Envelope | ChunkEnvelope) -> Violation:
+        disk = self._disks.expected(node)
+        on_disk = f"{disk.hard_state}, snapshot {disk.snapshot_id}, entries up to {disk.last_index}"
+        return Violation(rule, f"{node.node_id} sends {envelope.message} to {envelope.to}; its disk has {on_disk}")
+
+
+class CommittedLog:
+    """What the cluster has agreed on: all committed entries, the results of applying them, and the leader of each term.
+
+    It also contains every entry that was ever in a log. Each fact is recorded when the first node shows it; a node that
+    contradicts it later breaks a safety property.
+    """
+
+    def __init__(self) -> None:
+        #: By index and term: the entry, and the term of the one before it.
+        self._known: dict[tuple[int, int], tuple[Entry, int]] = {}
+        #: The committed entries, from index 1, and for each the term of the leader that committed it.
+        self.entries: list[Entry] = []
+        self._commit_terms: list[int] = []
+        #: The committed configurations with their indexes.
+        self._configurations: list[tuple[int, Configuration]] = []
+        #: By index: the command that was applied, and its result.
+        self._applied: dict[int, tuple[bytes, Any]] = {}
+        #: The leader of each term.
+        self.leaders: dict[int, str] = {}
+
+    # --- logs ------------------------------------------------------------------------------------
+
+    def appended(self, node_id: str, entry: Entry, previous_term: int) -> bool:
+        """Record that a node's log has this entry after one of the term `previous_term`. Return whether the entry is new.
+
+        Raises Violation of Log Matching, which includes Leader Append-Only.
+        """
+        known = self._known.get((entry.index, entry.term))
+        if known is None:
+            self._known[entry.index, entry.term] = entry, previous_term
+            return True
+        if known[0] is not entry and known[0] != entry:
+            raise Violation("Log Matching", f"{node_id} has {entry}, but {known[0]} is known under that index and term")
+        if known[1] != previous_term:
+            raise Violation(
+                "Log Matching",
+                f"{node_id} has {entry.id} after an entry of term {previous_term}, others after one of term {known[1]}",
+            )
+        return False
+
+    # --- leaders ---------------------------------------------------------------------------------
+
+    def elected(self, node_id: str, term: int) -> bool:
+        """Record the leader of a term. Return whether it is new. Raises Violation of Election Safety."""
+        leader = self.leaders.get(term)
+        if leader is not None and leader != node_id:
+            raise Violation("Election Safety", f"{leader} and {node_id} both lead term {term}")
+        self.leaders[term] = node_id
+        return leader is None
+
+    def committed_before(self, term: int) -> EntryId:
+        """Return the last entry that a leader of an earlier term has committed."""
+        place = len(self.entries)
+        while place and self._commit_terms[place - 1] >= term:
+            place -= 1
+        return self.entries[place - 1].id if place else ORIGIN
+
+    # --- what is committed -----------------------------------------------------------------------
+
+    @property
+    def commit_index(self) -> int:
+        return len(self.entries)
+
+    def has_committed_in(self, term: int) -> bool:
+        """Return whether an entry of that term is committed."""
+        return bool(self.entries) and self.entries[-1].term >= term
+
+    def has_been_voter(self, node_id: str, address: str) -> bool:
+        """Return whether a configuration was committed that has the node as a voter at that address."""
+        return any(configuration.voters.get(node_id) == address for _, configuration in self._configurations)
+
+    def check_snapshot(self, node_id: str, snapshot: Snapshot) -> None:
+        """Check that a snapshot ends with a committed entry, and has the configuration as of that entry (S14)."""
+        if snapshot.index > self.commit_index:
+            raise Violation("a snapshot of what is not committed", f"{node_id}: {snapshot.id}")
+        self.check_committed(node_id, snapshot.id)
+        before = [configuration for index, configuration in self._configurations if index <= snapshot.index]
+        if before and snapshot.configuration != before[-1]:
+            raise Violation("a snapshot has the members as of its entry", f"{node_id}: {snapshot}, not {before[-1]}")
+
+    def check_committed(self, node_id: str, entry_id: EntryId) -> None:
+        """Check an entry that a node regards as committed."""
+        known = self.entries[entry_id.index - 1]
+        if known.term != entry_id.term:
+            raise Violation("State Machine Safety", f"{node_id} takes {entry_id} for committed, others {known.id}")
+
+    def commit(self, entry: Entry, term: int) -> None:
+        """Record that a leader of the given term has committed the next entry."""
+        if entry.index != len(self.entries) + 1:
+            raise Violation("committed out of order", f"entry {entry.index} follows {len(self.entries)}")
+        self.entries.append(entry)
+        self._commit_terms.append(term)
+        if entry.configuration is not None:
+            self._configurations.append((entry.index, entry.configuration))
+        applied = self._applied.get(entry.index)
+        if applied is not None and applied[0] != entry.command:
+            raise Violation(
+                "State Machine Safety", f"{applied[0]!r} was applied at {entry.index}, {entry.command!r} is committed"
+            )
+
+    # --- what is applied -------------------------------------------------------------------------
+
+    def result_at(self, index: int) -> Any:
+        """Return the result of applying the entry. Raises KeyError if no node has applied it yet."""
+        return self._applied[index][1]
+
+    def applied(self, node_id: str, index: int, command: bytes, result: Any) -> None:
+        """Check a command that a node has applied: all nodes must apply the same commands with the same results."""
+        if index <= len(self.entries) and self.entries[index - 1].command != command:
+            raise Violation("State Machine Safety", f"{node_id} applies {command!r} at {index}, which is not what is committed")
+        known = self._applied.setdefault(index, (command, result))
+        if known[0] != command:
+            raise Violation("State Machine Safety", f"{node_id} applies {command!r} at {index}, others {known[0]!r}")
+        if known[1] != result:
+            raise Violation("state machines differ", f"{node_id} has {result} for entry {index}, others {known[1]}")
+
+
+@dataclass(slots=True)
+class _Checked:
+    """The state of a running node as of its last check."""
+
+    state: RaftState
+    base_index: int
+    facts: Facts | None = None
+    fingerprint: tuple[object, ...] = ()
+    entries: list[Entry] = field(default_factory=list)
+    commit_index: int = 0
+    snapshot_index: int = 0
+    #: The index of a configuration that the node has created in its last event, or 0.
+    new_configuration_index: int = 0
+
+
+#: Parts of commands that need feature level 1.
+_LATER: Final = (b'"only_live":true', b'"user_set"', b'"user_remove"')
+
+
+class SafetyChecks(Observer):
+    """The five safety properties of Raft's Figure 3.2, the invariants of `hraft.raft`, and the rules for membership changes."""
+
+    def __init__(self, nodes: dict[str, SimulatedNode], disks: DiskChecks, messages: MessageChecks, marks: Marks) -> None:
+        self._nodes = nodes
+        self._disks = disks
+        self._messages = messages
+        self._marks = marks
+        self.committed_log = CommittedLog()
+        self._checked: dict[str, _Checked] = {}
+
+    # --- nodes -----------------------------------------------------------------------------------
+
+    def applied(self, node: SimulatedNode, index: int, command: bytes, result: Any) -> None:
+        if node.feature_level == 0 and any(each in command for each in _LATER):
+            raise Violation("a node gets only commands that it supports", f"{node.node_id} gets {command!r}")
+        self.committed_log.applied(node.node_id, index, command, result)
+
+    def halted(self, node: SimulatedNode, reason: str) -> None:
+        if not node.disk.has_failed:
+            raise Violation("a node stopped without a disk failure", f"{node.node_id}: {reason}")
+
+    def joined(self, node: SimulatedNode, address: str, role: str) -> None:
+        if role == "voter":  # Commits are announced after the event.
+            node.world.clock.schedule(0.0, None, self._check_voter, (node.node_id, address))
+
+    def _check_voter(self, node_id: str, address: str) -> None:
+        if not self.committed_log.has_been_voter(node_id, address):
+            raise Violation("a successful join is committed", f"{node_id} received the response that it is a voter")
+
+    def not_joined(self, node: SimulatedNode, error: BaseException) -> None:
+        """Check that a node is rejected permanently only with a reason: it might be a voter that the quorum needs."""
+        if not isinstance(error, ChangeRefused) or error.temporary or node.is_wiped:
+            return
+        if not any(other.is_up and node.node_id in other.state.configuration.removed for other in self._nodes.values()):
+            raise Violation("a join is only rejected permanently after a removal or a wiped disk", f"{node.node_id}: {error}")
+
+    def after_event(self, node: SimulatedNode, event: DelayedCall) -> None:
+        state = node.state
+        last = self._checked.get(node.node_id)
+        if last is None or last.state is not state:
+            last = self._checked[node.node_id] = _Checked(state, state.log.base.index)
+        last.new_configuration_index = 0
+        fingerprint = _fingerprint(state)
+        if fingerprint == last.fingerprint:
+            return
+        last.fingerprint = fingerprint
+        try:
+            check_state(state)
+            now = facts(state)
+            if last.facts is not None:
+                check_step(last.facts, now)
+        except InvariantBroken as broken:
+            raise Violation("an invariant of hraft.raft", f"{node.node_id}: {broken}") from broken
+        before, last.facts = last.facts, now
+        self._marks.node_changed(node, before, now, state)
+        differs = node.service.alarms.get(STATE_DIFFERS)
+        if differs is not None:
+            raise Violation("members have equal states", f"{node.node_id}: {differs.detail}")
+        self._check_log(node, last)
+        if state.snapshot_index < last.snapshot_index:
+            raise Violation("the snapshot index decreased", f"{node.node_id}: {last.snapshot_index} to {state.snapshot_index}")
+        if state.snapshot is not None and state.snapshot_index != last.snapshot_index:
+            last.snapshot_index = state.snapshot_index
+            self.committed_log.check_snapshot(node.node_id, state.snapshot)
+        if state.commit_index > last.commit_index:
+            self._check_commit(node, state, last.commit_index)
+            last.commit_index = state.commit_index
+
+    # --- the log ---------------------------------------------------------------------------------
+
+    def _check_log(self, node: SimulatedNode, last: _Checked) -> None:
+        log = last.state.log
+        entries, known = log._entries, last.entries
+        if log.base.index != last.base_index:
+            gone = log.base.index - last.base_index
+            last.base_index = log.base.index
+            del known[: max(0, gone)]
+            if gone < 0:
+                known.clear()
+            if entries:
+                self.committed_log.appended(node.node_id, entries[0], log.base.term)
+        same = min(len(entries), len(known))
+        while same and entries[same - 1] is not known[same - 1]:
+            same -= 1
+        if same == len(entries) == len(known):
+            return
+        if same < len(known):
+            self._marks.truncated(node, known[same:], last.state)
+            if known[same].index <= last.commit_index and last.state.snapshot_index < known[same].index:
+                raise Violation("committed entries never change", f"{node.node_id} drops {known[same].id}")
+            del known[same:]
+            _check_configuration(node, last.state)
+        previous_term = entries[same - 1].term if same else log.base.term
+        for entry in entries[same:]:
+            is_new = self.committed_log.appended(node.node_id, entry, previous_term)
+            if is_new and entry.configuration is not None:
+                self._check_configuration_change(node, known, entry, last.state)
+                last.new_configuration_index = entry.index
+            previous_term = entry.term
+            known.append(entry)
+
+    def _check_configuration_change(self, node: SimulatedNode, before: list[Entry], entry: Entry, state: RaftState) -> None:
+        """Check a configuration that a leader has appended.
+
+        It changes one voter at most (Section 4.1). The configuration before it is committed (M1), and so is an entry of the
+        leader's own term (M2). Entry 1 creates the cluster. Commits of the current event count, though they are checked later.
+        """
+        if entry.index == 1 or entry.configuration is None:
+            return
+        in_log = [other for other in before if other.configuration is not None]
+        old = in_log[-1].configuration if in_log else state.snapshot.configuration if state.snapshot else None
+        if old is not None and not entry.configuration.differs_by_one_voter_at_most(old):
+            raise Violation("one voter at a time", f"{node.node_id} goes from {old} to {entry.configuration}")
+        if in_log and in_log[-1].index > max(self.committed_log.commit_index, state.commit_index):
+            raise Violation("one change at a time", f"{node.node_id} appends {entry.id} while {in_log[-1].id} is not committed")
+        has_committed = state.log.base.index <= state.commit_index and state.log.term_at(state.commit_index) == entry.term
+        if not has_committed and not self.committed_log.has_committed_in(entry.term):
+            raise Violation("no membership change before a commit in the current term", f"{node.node_id} appends {entry.id}")
+
+    def elected(self, node: SimulatedNode) -> None:
+        """Check Election Safety and Leader Completeness."""
+        state = node.state
+        if node.is_wiped:
+            raise Violation("a node with a wiped disk leads", node.node_id)
+        if not self.committed_log.elected(node.node_id, state.term):
+            raise Violation("Election Safety", f"{node.node_id} leads term {state.term} twice")
+        voters = state.configuration.voters
+        votes = {voter for voter in voters if self._messages.has_voted(voter, state.term, node.node_id)}
+        # A single voter sends no RequestVote. Its own vote counts once it is on disk (E3).
+        votes.discard(node.node_id)
+        if self._disks.expected(node).hard_state == HardState(state.term, node.node_id):
+            votes.add(node.node_id)
+        if not is_majority(votes & voters.keys(), voters):
+            raise Violation(
+                "a leader has the votes of a majority",
+                f"{node.node_id} leads term {state.term} with the votes of {sorted(votes)}",
+            )
+        last_committed = self.committed_log.committed_before(state.term)
+        log = state.log
+        if last_committed.index > log.base.index and not log.holds(last_committed):
+            raise Violation(
+                "Leader Completeness", f"{node.node_id} leads term {state.term} without {last_committed}, which is committed"
+            )
+
+    # --- commit ----------------------------------------------------------------------------------
+
+    def _check_commit(self, node: SimulatedNode, state: RaftState, known_index: int) -> None:
+        committed_log, log = self.committed_log, state.log
+        first_index = max(known_index, log.base.index) + 1
+        for index in range(first_index, min(state.commit_index, committed_log.commit_index) + 1):
+            committed_log.check_committed(node.node_id, EntryId(log.term_at(index), index))
+        if state.leadership is not None and log.term_at(state.commit_index) != state.term:
+            raise Violation("only entries of the current term are committed by counting", f"{node.node_id}: {state.commit_index}")
+
+    def committed(self, node: SimulatedNode, entries: Sequence[Entry]) -> None:
+        """Check that the last of these entries is durable on a quorum of disks, regardless of acknowledgements."""
+        entry_id, voters = entries[-1].id, node.state.configuration.voters
+        # A wiped node counts with its old disk. It never votes again, so a later leader needs the votes of a majority without
+        # it, and one of those nodes still has the entry.
+        holders = [each for each in self._nodes if self._disks.expected_before_wipe(each).holds(entry_id.index, entry_id.term)]
+        if not is_majority(holders, voters) and self._checked[node.node_id].new_configuration_index > entry_id.index:
+            # The commit may have come first in this event. It is safe: each log with the new configuration has these entries.
+            voters = node.state.configurations.previous.voters
+        if not is_majority(holders, voters):
+            raise Violation(
+                "committed entries are on a quorum of disks",
+                f"{node.node_id} committed {entry_id} with voters {sorted(voters)}, but only {holders} have it on disk",
+            )
+        for entry in entries:
+            self.committed_log.commit(entry, node.state.term)
+
+
+def _check_configuration(node: SimulatedNode, state: RaftState) -> None:
+    """Check that after a truncation the last configuration in the log is in force (M3, M4)."""
+    in_log = [entry.configuration for entry in state.log._entries if entry.configuration is not None]
+    in_snapshot = state.snapshot.configuration if state.snapshot is not None else Configuration()
+    expected = in_log[-1] if in_log else in_snapshot
+    if state.configuration != expected:
+        raise Violation("the last configuration in the log is in force", f"{node.node_id}: {state.configuration}, not {expected}")
+
+
+def _fingerprint(state: RaftState) -> tuple[object, ...]:
+    """Return a value that changes whenever a check could have another result."""
+    log, leading = state.log, state.leadership
+    return (
+        state.hard_state,
+        state.role,
+        state.leader_id,
+        state.commit_index,
+        state.applied_index,
+        log.base.index,
+        len(log._entries),
+        id(log._entries[-1]) if log._entries else 0,
+        state.persistence.persisted_index,
+        state.snapshot_index,
+        state.campaign is None,
+        None if leading is None else [(peer, p.match_index, p.next_index) for peer, p in leading.progress.items()],
+    )
+
+
+class StaleReads(Observer):
+    """Checks that a restarted node serves stale reads only once it has applied what it had before.
+
+    Stale reads may return old values, but they must not miss keys that the same node has returned earlier.
+    """
+
+    def __init__(self) -> None:
+        self._served_indexes: dict[tuple[str, bool], int] = {}
+
+    def after_event(self, node: SimulatedNode, event: DelayedCall) -> None:
+        """Check a node. Entries applied before they were on its own disk do not count."""
+        runtime = node.running.runtime
+        if not runtime.catch_up.is_done:
+            return
+        disk = (node.node_id, node.is_wiped)
+        applied_index, served_index = runtime.applier.applied_id.index, self._served_indexes.get(disk, 0)
+        if applied_index < served_index and _may_miss_keys(node, applied_index, served_index):
+            detail = f"{node.node_id} serves stale reads at {applied_index}, but has served {served_index} before"
+            raise Violation("a stale read includes all keys that the node has returned before", detail)
+        self._served_indexes[disk] = max(served_index, min(applied_index, node.state.persistence.persisted_index))
+
+
+def _may_miss_keys(node: SimulatedNode, applied_index: int, served_index: int) -> bool:
+    """Return whether there is a command among the entries that the node has not applied again.
+
+    A received snapshot may have replaced these entries. They were checked before.
+    """
+    log = node.state.log
+    first_index, last_index = max(applied_index + 1, log.first_index), min(served_index, log.last_index)
+    missing = log.between(first_index, last_index) if first_index <= last_index else ()
+    return log.last_index < served_index or any(entry.kind is EntryKind.COMMAND for entry in missing)
+
+
+class StaleAges(Observer):
+    """Checks that the state of a node is at most an election timeout older than the node reports."""
+
+    def __init__(self, clock: VirtualClock, election_timeout_seconds: float) -> None:
+        self._clock = clock
+        self._timeout_seconds = election_timeout_seconds
+        #: When each entry was committed, from index 1.
+        self._committed_at: list[float] = []
+
+    def committed(self, node: SimulatedNode, entries: Sequence[Entry]) -> None:
+        self._committed_at += [self._clock.now] * len(entries)
+
+    def after_event(self, node: SimulatedNode, event: DelayedCall) -> None:
+        runtime = node.running.runtime
+        applied_index = runtime.applier.applied_id.index
+        if applied_index >= len(self._committed_at):
+            return
+        real_seconds = self._clock.now - self._committed_at[applied_index]
+        age_seconds = runtime.staleness.age_seconds() if real_seconds > self._timeout_seconds else None
+        # The age is measured by the node's own clock.
+        if age_seconds is not None and real_seconds * node.clock_rate > age_seconds + self._timeout_seconds + 1e-6:
+            detail = f"{node.node_id} reports {age_seconds:.3f} s, but lacks an entry that is {real_seconds:.3f} s old"
+            raise Violation("a stale read is at most an election timeout older than it says", detail)

@@ -1,0 +1,289 @@
+"""The real client in a simulated world: its I/O runs on an `EventLoop`, over the connections of `Servers`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from httptools import HttpResponseParser
+
+from hraft.client.client import Client, ClientOptions
+from hraft.client.drivers.interface import (
+    CLOSED_BY_NODE,
+    CONNECT_TIMEOUT,
+    CONNECT_TIMEOUT_SECONDS,
+    IDLE_SECONDS,
+    INCOMPLETE,
+    BackgroundTask,
+    Disk,
+    NotSent,
+    ResponseLost,
+    response_timeout,
+)
+from hraft.lock_keys import LockHolder
+from hraft.simulation.hosting.connections import RETRANSMISSION_SECONDS, Connection, Servers
+from hraft.simulation.hosting.event_loop import EventLoop
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+T = TypeVar("T")
+#: What the wall clock shows when a world begins.
+_EPOCH_SECONDS = 1_800_000_000
+_THREAD_SECONDS = 0.02
+
+
+class SimulatedClient(Client):
+    """A client that takes nothing from the real process: no environment variable, no wall clock and no process id."""
+
+    def __init__(self, driver: SimulatedDriver, endpoints: str | Iterable[str], **options: Unpack[ClientOptions]) -> None:
+        super().__init__(driver, endpoints, **options)
+        self._this_program = lambda description: LockHolder(driver.name, "user", "python", 1, driver.seconds(), description)
+
+    def _default_credentials(self) -> None:
+        return None
+
+
+class _Disk:
+    """See `hraft.client.drivers.interface.Disk`. No real file is touched."""
+
+    def __init__(self, servers: Servers) -> None:
+        self._servers, self._files = servers, servers.client_files
+
+    def read(self, path: str) -> bytes | None:
+        return self._files.get(path)
+
+    def update(self, path: str, change: Callable[[bytes | None], bytes | None]) -> None:
+        if (content := change(self._files.get(path))) is not None:
+            self._files[path] = content
+            self._servers.file_written(path, content)
+
+
+class SimulatedDriver:
+    """The I/O of one client; see `hraft.client.drivers.interface.Driver`. Several drivers can share an event loop."""
+
+    is_blocking = False
+
+    def __init__(self, servers: Servers, loop: EventLoop, name: str) -> None:
+        self.name, self.loop = name, loop
+        self.disk: Disk = _Disk(servers)
+        self._servers = servers
+        self._chance = servers.world.stream(f"driver/{name}")
+        self._tasks: dict[asyncio.Task[None], None] = {}
+        self._streams: dict[_Stream, None] = {}
+        #: The idle connections to each address, and since when they are idle.
+        self._pools: dict[str, deque[tuple[Connection, float]]] = defaultdict(deque)
+        #: The blocking driver takes the newest idle connection, and aiohttp the oldest.
+        self._takes_newest = self.random() < 0.5
+
+    def seconds(self) -> float:
+        return self.loop.time()
+
+    def wall_seconds(self) -> float:
+        return _EPOCH_SECONDS + self.seconds()
+
+    def random(self) -> float:
+        return self._chance.random()
+
+    def latch(self) -> _Latch:
+        return _Latch(self.loop)
+
+    def start(self, task: BackgroundTask) -> None:
+        _check_running(self.loop)
+        running = self.loop.spawn(task())
+        self._tasks[running] = None
+        running.add_done_callback(self._tasks.pop)
+
+    async def in_thread(self, work: Callable[[], T]) -> T:
+        try:
+            await asyncio.sleep(_THREAD_SECONDS)
+        finally:
+            result = work()
+        return result
+
+    async def let_others_run(self) -> None:
+        _check_running(self.loop)
+        await asyncio.sleep(0)
+
+    async def send(
+        self, method: str, url: str, headers: Mapping[str, str], body: bytes | None, timeout_seconds: float
+    ) -> _Stream:
+        _check_running(self.loop)
+        address, _, target = url.partition("://")[2].partition("/")
+        began_at, outcome, stream = self.seconds(), "cancelled", None
+        try:
+            connection = self._idle_connection(address) or await self._connect(address, timeout_seconds)
+            stream = _Stream(self.loop, connection, partial(self._release, address))
+            self._streams[stream] = None
+            fields = {**headers, "Host": address, "Content-Length": len(body or b"")}
+            lines = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
+            connection.send(f"{method} /{target} HTTP/1.1\r\n{lines}\r\n".encode() + (body or b""))
+            await stream.wait_for_headers(began_at + timeout_seconds, response_timeout(timeout_seconds))
+            outcome = f"{stream.status} from {connection.node.node_id}"
+            return stream
+        except BaseException as error:
+            if isinstance(error, NotSent | ResponseLost):
+                outcome = str(error)
+            if stream is not None:
+                stream.close()
+            raise
+        finally:
+            self.tell(f"{self.name}: {method} {address}/{target[:60]}, sent at {began_at:.3f}: {outcome}")
+
+    def close_idle_connections(self) -> None:
+        for pool in self._pools.values():
+            while pool:
+                pool.pop()[0].close()
+
+    async def close(self) -> None:
+        tasks = [task for task in self._tasks if task is not asyncio.current_task()]
+        for task in tasks:
+            task.cancel()
+        try:
+            await asyncio.gather(*tasks, return_exceptions=True)
+        finally:
+            self.close_connections()
+
+    def close_connections(self) -> None:
+        """Close all connections, also those with a response that has not ended."""
+        for stream in list(self._streams):
+            stream.close()
+        self.close_idle_connections()
+
+    def tell(self, text: str) -> None:
+        """Record how a request has ended."""
+        self._servers.world.trace.record("%s", text)
+
+    def _idle_connection(self, address: str) -> Connection | None:
+        pool = self._pools[address]
+        while pool:
+            connection, idle_since = pool.pop() if self._takes_newest else pool.popleft()
+            if not connection.is_closed and self.seconds() - idle_since < IDLE_SECONDS:
+                return connection
+            connection.close()
+        return None
+
+    async def _connect(self, address: str, timeout_seconds: float) -> Connection:
+        routes, host = self._servers.routes, address.partition(":")[0]
+        # Less than the whole timeout, as in the real drivers, to tell an unreachable node from one that does not respond.
+        deadline = self.seconds() + min(CONNECT_TIMEOUT_SECONDS, 0.9 * timeout_seconds)
+        node = routes.resolve(self.name, host)
+        if node is not None:
+            arrives_at = self.seconds() + routes.delay_seconds(self.name, node)
+            while arrives_at < deadline:
+                await asyncio.sleep(arrives_at - self.seconds())
+                if not routes.is_cut(self.name, node):
+                    if not node.is_up:
+                        raise NotSent("connection refused")
+                    return Connection(self._servers, self.name, host, node)
+                arrives_at += RETRANSMISSION_SECONDS
+        await asyncio.sleep(deadline - self.seconds())
+        raise NotSent(CONNECT_TIMEOUT, has_timed_out=True)
+
+    def _release(self, address: str, stream: _Stream, connection: Connection) -> None:
+        del self._streams[stream]
+        if not connection.is_closed:
+            self._pools[address].append((connection, self.seconds()))
+
+
+def _check_running(loop: EventLoop) -> None:
+    if not loop.is_running():
+        raise RuntimeError("a simulated client only works inside its own simulation: pass your coroutine to cluster.run()")
+
+
+class _Latch:
+    """See `hraft.client.drivers.interface.Latch`. Those who wait continue in the order in which they began."""
+
+    def __init__(self, loop: EventLoop) -> None:
+        self._loop = loop
+        self._is_set = False
+        self._waiting: list[asyncio.Future[None]] = []
+
+    def is_set(self) -> bool:
+        return self._is_set
+
+    def set(self) -> None:
+        self._is_set = True
+        for future in self._waiting:
+            _wake(future)
+
+    async def wait(self, timeout_seconds: float) -> None:
+        _check_running(self._loop)
+        if self._is_set:
+            return
+        future = self._loop.create_future()
+        timer = self._loop.call_later(timeout_seconds, _wake, future)
+        self._waiting.append(future)
+        try:
+            await future
+        finally:
+            timer.cancel()
+            self._waiting.remove(future)
+
+
+def _wake(future: asyncio.Future[Any]) -> None:
+    if not future.done():
+        future.set_result(None)
+
+
+class _Stream:
+    """The response to one request; see `hraft.client.drivers.interface.ResponseStream`. `release` is called once, at its end."""
+
+    def __init__(self, loop: EventLoop, connection: Connection, release: Callable[[_Stream, Connection], None]) -> None:
+        self.status = 0
+        self.headers: Mapping[str, str] = {}
+        self._fields: dict[str, str] = {}
+        self._loop, self._connection, self._release = loop, connection, release
+        self._pieces: deque[bytes] = deque()
+        self._is_complete = self._is_released = False
+        self._changed = _Latch(loop)
+        self._parser = HttpResponseParser(self)
+        connection.receiver = self._received
+
+    async def wait_for_headers(self, deadline: float, timeout_reason: str) -> None:
+        await self._until(lambda: self.status, deadline, timeout_reason, CLOSED_BY_NODE)
+
+    async def read(self, timeout_seconds: float) -> bytes:
+        deadline, timeout_reason = self._loop.time() + timeout_seconds, f"no data for {timeout_seconds:.3g} s"
+        await self._until(lambda: self._pieces or self._is_complete, deadline, timeout_reason, INCOMPLETE)
+        return self._pieces.popleft() if self._pieces else b""
+
+    def close(self) -> None:
+        if not self._is_released:
+            self._connection.close()
+
+    async def _until(self, condition: Callable[[], object], deadline: float, timeout_reason: str, closed_reason: str) -> None:
+        while not condition():
+            if self._connection.is_closed:
+                raise ResponseLost(closed_reason)
+            if self._loop.time() >= deadline:
+                raise ResponseLost(timeout_reason, has_timed_out=True)
+            self._changed = _Latch(self._loop)
+            await self._changed.wait(deadline - self._loop.time())
+
+    def _received(self, data: bytes) -> None:
+        if data:
+            self._parser.feed_data(data)
+        if self._is_complete or not data:
+            self._is_released, self._connection.receiver = True, None
+            if self.headers.get("connection") == "close":
+                self._connection.close()
+            self._release(self, self._connection)
+        self._changed.set()
+
+    # --- called by the parser --------------------------------------------------------------------
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        self._fields[name.decode().lower()] = value.decode()
+
+    def on_headers_complete(self) -> None:
+        self.status, self.headers = self._parser.get_status_code(), self._fields
+
+    def on_body(self, piece: bytes) -> None:
+        self._pieces.append(piece)
+
+    def on_message_complete(self) -> None:
+        self._is_complete = True

@@ -1,0 +1,237 @@
+"""The HTTP side of a world: each node serves its real API, and real bytes travel on connections in memory.
+
+`Routes` decides what happens between clients and nodes. Worlds with faults override its methods.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Mapping
+from enum import Enum
+from typing import Any, cast
+
+from hraft.client.drivers.interface import UNKNOWN_HOST, NotSent
+from hraft.http.site import HttpSite
+from hraft.node import NodeService
+from hraft.simulation.machine.disk import SimulatedDisk
+from hraft.simulation.machine.node import Instance, Observer, SimulatedNode
+from hraft.simulation.machine.world import World
+from hraft.web.startup import StartupApi
+from hraft.web.tree import node_api
+
+#: TCP sends a packet again after this time.
+RETRANSMISSION_SECONDS = 0.2
+
+
+class Fate(Enum):
+    """What happens to bytes that are sent."""
+
+    ARRIVE = "arrive"
+    #: They are lost with their connection, and both ends learn that.
+    RESET = "reset"
+    #: They are lost, like all later ones of their connection, and no end learns that.
+    FORGET = "forget"
+
+
+class Routes:
+    """The network between clients and nodes, without faults. `client` is the name of a client's driver."""
+
+    def __init__(self, world: World) -> None:
+        self.world = world
+        self.random = world.stream("routes")
+
+    def resolve(self, client: str, host: str) -> SimulatedNode | None:
+        """Return where a new connection to a host leads; None if nothing responds. Raises NotSent if it fails at once."""
+        if host not in self.world.nodes:
+            raise NotSent(UNKNOWN_HOST)
+        return self.world.nodes[host]
+
+    def delay_seconds(self, client: str, node: SimulatedNode) -> float:
+        """Return how long a packet takes that is sent now, in either direction."""
+        return self.random.uniform(0.0002, 0.003)
+
+    def work_seconds(self, node: SimulatedNode) -> float:
+        """Return by how much a node that is too busy delays the bytes that it sends now."""
+        return 0.0
+
+    def is_cut(self, client: str, node: SimulatedNode) -> bool:
+        """Return whether no packet gets through now. TCP repeats them, so they arrive after the cut.
+
+        A node that crashes behind a cut does not close its connections, like a machine that loses power.
+        """
+        return False
+
+    def fate(self, connection: Connection, is_response: bool) -> Fate:
+        """Return what happens to bytes that are sent now, by the node or by the client."""
+        return Fate.ARRIVE
+
+    def proxy_response(self, connection: Connection) -> bytes | None:
+        """Return the response of a proxy that does not pass on the request that is sent now."""
+        return None
+
+
+class Servers(Observer):
+    """The HTTP servers of all nodes of a world, also of those that start later, and the connections to them.
+
+    `options` returns more arguments of `node_api` for a node that has started, such as a `guard` with logins.
+    """
+
+    def __init__(self, routes: Routes, options: Callable[[SimulatedNode], Mapping[str, Any]] = lambda node: {}) -> None:
+        self.routes = routes
+        self.world = routes.world
+        self.sites: dict[str, HttpSite] = {}
+        #: The connections that a running node regards as open, oldest first.
+        self.connections: dict[Connection, None] = {}
+        #: The files on the machine of the clients, by their paths, and a function that gets each new one.
+        self.client_files: dict[str, bytes] = {}
+        self.file_written: Callable[[str, bytes], None] = lambda path, content: None
+        self._options = options
+        self.world.observers.append(self)
+        for node in self.world.up():
+            self.started(node)
+
+    def started(self, node: SimulatedNode) -> None:
+        site = self.sites[node.node_id] = HttpSite(StartupApi({}), node.running.process)
+        site.serve(node_api(plain_service(node), site, leases=node.running.leases, **self._options(node)))
+
+    def crashed(self, node: SimulatedNode, instance: Instance, disk: SimulatedDisk) -> None:
+        del self.sites[node.node_id]
+        for connection in [each for each in self.connections if each.node is node]:
+            del self.connections[connection]
+            if not self.routes.is_cut(connection.client, node):
+                connection.loseConnection()
+
+
+class _PlainService:
+    def __init__(self, service: NodeService) -> None:
+        self._service = service
+
+    @property
+    def state_machine(self) -> Any:
+        return cast(Any, self._service.state_machine).inner
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._service, name)
+
+
+def plain_service(node: SimulatedNode) -> NodeService:
+    """Return the service of a running node with the store itself as its state machine, and not the observer around it."""
+    return cast(NodeService, _PlainService(node.service))
+
+
+class _Direction:
+    """One direction of a connection. Bytes arrive in order, late, or no more. b"" closes the connection."""
+
+    def __init__(self, connection: Connection, routes: Routes, deliver: Callable[[bytes], None]) -> None:
+        self._connection, self._routes, self._deliver = connection, routes, deliver
+        self._clock = routes.world.clock
+        self._packets: deque[tuple[float, bytes]] = deque()
+
+    def send(self, data: bytes, work_seconds: float = 0.0) -> None:
+        delay_seconds = work_seconds + self._routes.delay_seconds(self._connection.client, self._connection.node)
+        self._packets.append((self._clock.now + delay_seconds, data))
+        if len(self._packets) == 1:
+            self._clock.callLater(delay_seconds, self._arrive)
+
+    def _arrive(self) -> None:
+        if self._connection.is_forgotten:
+            self._packets.clear()
+        elif self._routes.is_cut(self._connection.client, self._connection.node):
+            self._clock.callLater(RETRANSMISSION_SECONDS, self._arrive)
+        else:
+            _, data = self._packets.popleft()
+            if self._packets:
+                self._clock.callLater(max(0.0, self._packets[0][0] - self._clock.now), self._arrive)
+            self._deliver(data)
+
+
+class Connection:
+    """A TCP connection from a client to a running node. It is also the transport of the node's HTTP server."""
+
+    def __init__(self, servers: Servers, client: str, host: str, node: SimulatedNode) -> None:
+        self.client, self.host, self.node = client, host, node
+        #: Whether the client knows that it is closed.
+        self.is_closed = False
+        #: Set it to lose all bytes from now on without notice, as a firewall does that has forgotten the connection.
+        self.is_forgotten = False
+        #: Gets what arrives at the client, and b"" when the connection is closed.
+        self.receiver: Callable[[bytes], None] | None = None
+        self._servers, self._process = servers, node.running.process
+        self._to_node = _Direction(self, servers.routes, self._at_node)
+        self._to_client = _Direction(self, servers.routes, self._at_client)
+        self._protocol = servers.sites[node.node_id].buildProtocol(None)
+        self._process.callLater(0, self._protocol.makeConnection, self)
+        servers.connections[self] = None
+
+    def send(self, data: bytes) -> None:
+        """Send one request from the client."""
+        if (response := self._servers.routes.proxy_response(self)) is not None:
+            self._to_client.send(response)
+        else:
+            self._carry(self._to_node, data)
+
+    def close(self) -> None:
+        """Close the end of the client."""
+        if not self.is_closed:
+            self._at_client(b"")
+            self._to_node.send(b"")
+
+    def reset(self) -> None:
+        """Break the connection on its way, and tell both ends."""
+        self._to_client.send(b"")
+        self._to_node.send(b"")
+
+    def _carry(self, direction: _Direction, data: bytes) -> None:
+        routes, is_response = self._servers.routes, direction is self._to_client
+        fate = routes.fate(self, is_response)
+        if fate is Fate.ARRIVE:
+            direction.send(data, routes.work_seconds(self.node) if is_response else 0.0)
+        elif fate is Fate.RESET:
+            self.reset()
+        else:
+            self.is_forgotten = True
+
+    def _at_node(self, data: bytes) -> None:
+        if self not in self._servers.connections:
+            if data:
+                self._to_client.send(b"")
+        elif data:
+            self._process.callLater(0, self._read, data)
+        else:
+            self._close_at_node()
+
+    def _read(self, data: bytes) -> None:
+        if self._protocol is not None:
+            self._protocol.dataReceived(data)
+
+    def _close_at_node(self) -> None:
+        if self in self._servers.connections:
+            del self._servers.connections[self]
+            self._process.callLater(0, self._tell_protocol)
+
+    def _tell_protocol(self) -> None:
+        protocol, self._protocol = self._protocol, None
+        protocol.connectionLost()
+
+    def _at_client(self, data: bytes) -> None:
+        if not self.is_closed:
+            self.is_closed = not data
+            if self.receiver is not None:
+                self.receiver(data)
+
+    # --- the transport of the node ---------------------------------------------------------------
+
+    def write(self, data: bytes) -> None:
+        if data:
+            self._carry(self._to_client, data)
+
+    def loseConnection(self) -> None:
+        self._to_client.send(b"")
+        self._close_at_node()
+
+    abortConnection = loseConnection
+
+    def _ignore(self, *arguments: object) -> None:
+        """A client has no address, and buffers have no limit."""
+
+    getPeer = registerProducer = unregisterProducer = pauseProducing = resumeProducing = _ignore

@@ -1,0 +1,169 @@
+"""asyncio on virtual time: the event loop of a simulated program. Each of its callbacks is an event of the world."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import AsyncGenerator, Callable, Coroutine
+from contextvars import Context, copy_context
+from typing import Any, TypeVar
+from weakref import WeakKeyDictionary
+
+from hraft.simulation.machine.process import DelayedCall, VirtualClock
+
+T = TypeVar("T")
+
+#: Each callback comes a little late, as in life. Otherwise a loop that waits for a deadline could spin at one instant.
+_LATENCY_SECONDS = 1e-6
+#: `abandon` gives up on tasks that ignore so many cancellations.
+_CANCELLATIONS_COUNT = 100
+
+
+class _Callback(asyncio.TimerHandle):
+    """A scheduled callback of the loop."""
+
+    def __init__(
+        self, when: float, function: Callable[..., object], arguments: tuple[Any, ...], loop: EventLoop, context: Context | None
+    ) -> None:
+        self.function, self.arguments, self.loop = function, arguments, loop
+        self.context = copy_context() if context is None else context
+        super().__init__(when, function, arguments, loop, self.context)
+
+    def cancel(self) -> None:
+        asyncio.Handle.cancel(self)
+        self.loop.unschedule(self)
+
+
+class EventLoop(asyncio.BaseEventLoop):
+    """The event loop of one program. It never runs by itself, but while the world of its clock does. End it with `close`.
+
+    `report` gets the exceptions of callbacks, and of the tasks of `spawn`.
+    """
+
+    def __init__(self, clock: VirtualClock, report: Callable[[BaseException], object]) -> None:
+        self._is_in_callback = False
+        super().__init__()
+        self.set_debug(False)
+        #: The tasks that are not done, oldest first.
+        self.tasks: dict[asyncio.Task[Any], None] = {}
+        self.is_frozen = False
+        self._clock = clock
+        self._report = report
+        self._callbacks: dict[int, tuple[_Callback, DelayedCall]] = {}
+        self._backlog: list[_Callback] = []
+        self._generators: WeakKeyDictionary[AsyncGenerator[Any, Any], None] = WeakKeyDictionary()
+
+    # --- what asyncio calls ----------------------------------------------------------------------
+
+    def time(self) -> float:
+        return self._clock.now
+
+    def is_running(self) -> bool:
+        return self._is_in_callback
+
+    def call_soon(self, callback: Callable[..., object], *args: Any, context: Context | None = None) -> asyncio.Handle:  # type: ignore[override]
+        return self.call_at(self._clock.now, callback, *args, context=context)
+
+    def call_at(  # type: ignore[override]
+        self, when: float, callback: Callable[..., object], *args: Any, context: Context | None = None
+    ) -> asyncio.TimerHandle:
+        handle = _Callback(when, callback, args, self, context)
+        if not self.is_closed():
+            self._schedule(handle)
+        return handle
+
+    def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
+        task = super().create_task(coro, **options)
+        self.tasks[task] = None
+        task.add_done_callback(self._task_ended)
+        return task
+
+    def close(self) -> None:
+        """End all tasks at once. Otherwise the garbage collector would end them, in the middle of a later world."""
+        self.abandon()
+        super().close()
+
+    # --- what worlds call ------------------------------------------------------------------------
+
+    def spawn(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """Start a task that nobody waits for. Its exception is reported."""
+        task = self.create_task(coroutine)
+        task.add_done_callback(self._report_failure)
+        return task
+
+    def freeze(self) -> None:
+        """Stop the program, as SIGSTOP does, while time goes on."""
+        self.is_frozen = True
+
+    def thaw(self) -> None:
+        """Continue, beginning with all callbacks that became due in the meantime, in order."""
+        self.is_frozen = False
+        backlog, self._backlog = self._backlog, []
+        for handle in backlog:
+            if id(handle) in self._callbacks:
+                self._callbacks[id(handle)] = handle, self._clock.callLater(0, self._call, handle)
+
+    def close_generators(self) -> None:
+        """Start a task for each asynchronous generator that has not ended, which closes it."""
+        generators = list(self._generators)
+        self._generators.clear()
+        for generator in generators:
+            self._close_generator(generator)
+
+    def abandon(self) -> None:
+        """End all tasks and drop all timers, without the world and without time: whatever waits is cancelled again."""
+        self.thaw()
+        for _ in range(_CANCELLATIONS_COUNT):
+            if not self.tasks:
+                self.close_generators()
+            if not self.tasks:
+                break
+            for task in list(self.tasks):
+                task.cancel()
+            for handle, _ in list(self._callbacks.values()):
+                if handle.when() <= self._clock.now and not handle.cancelled():
+                    self._call(handle)
+        self.tasks.clear()
+        for handle, _ in list(self._callbacks.values()):
+            handle.cancel()
+
+    def unschedule(self, handle: _Callback) -> None:
+        """Take a callback out of the world's events."""
+        scheduled = self._callbacks.pop(id(handle), None)
+        if scheduled is not None and scheduled[1].active():
+            scheduled[1].cancel()
+
+    # --- events ----------------------------------------------------------------------------------
+
+    def _schedule(self, handle: _Callback) -> None:
+        delay_seconds = max(0.0, handle.when() - self._clock.now) + _LATENCY_SECONDS
+        self._callbacks[id(handle)] = handle, self._clock.callLater(delay_seconds, self._call, handle)
+
+    def _call(self, handle: _Callback) -> None:
+        if self.is_frozen:
+            self._backlog.append(handle)
+            return
+        self.unschedule(handle)
+        hooks = sys.get_asyncgen_hooks()
+        sys.set_asyncgen_hooks(self._generators.setdefault, self._close_generator)
+        asyncio._set_running_loop(self)
+        self._is_in_callback = True
+        try:
+            handle.context.run(handle.function, *handle.arguments)
+        except Exception as error:
+            self._report(error)
+        finally:
+            self._is_in_callback = False
+            asyncio._set_running_loop(None)
+            sys.set_asyncgen_hooks(*hooks)
+
+    def _close_generator(self, generator: AsyncGenerator[Any, Any]) -> None:
+        if not self.is_closed():
+            self.spawn(generator.aclose())
+
+    def _task_ended(self, task: asyncio.Task[Any]) -> None:
+        self.tasks.pop(task, None)
+
+    def _report_failure(self, task: asyncio.Task[Any]) -> None:
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self._report(error)

@@ -1,0 +1,193 @@
+"""The event loop of `Cluster.run`. It runs programs that know nothing of the simulator, so it finds what they must not do."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import os
+import sys
+import threading
+import traceback
+from collections.abc import Callable, Coroutine, Iterable, Iterator
+from contextlib import contextmanager
+from functools import cache
+from typing import Any, NoReturn
+
+from hraft.simulation.hosting.event_loop import EventLoop
+from hraft.simulation.machine.trace import Violation
+from hraft.simulation.machine.world import World
+
+#: The audit events of Python for connections and processes that bypass the event loop.
+_REAL_EVENTS = frozenset(
+    {
+        *("socket.connect", "socket.sendto", "socket.getaddrinfo", "socket.gethostbyname"),
+        *("subprocess.Popen", "os.system", "os.posix_spawn", "os.fork"),
+    }
+)
+_HRAFT_FOLDER = os.path.dirname(os.path.dirname(os.path.dirname(__file__)))
+#: Messages leave out the frames of these folders.
+_OWN_FOLDERS = (os.path.dirname(asyncio.__file__) + os.sep, _HRAFT_FOLDER + os.sep)
+_SHOWN_TASKS_COUNT = 10
+
+
+class _Task(asyncio.Task[Any]):
+    """A task whose hash is not its address. So a set of tasks, as in `TaskGroup`, has the same order in each run."""
+
+    def __init__(self, coroutine: Coroutine[Any, Any, Any], number: int, **options: Any) -> None:
+        self.number = number
+        super().__init__(coroutine, **options)
+
+    def __hash__(self) -> int:
+        return self.number
+
+
+def _refusal(name: str) -> Callable[..., Any]:
+    def refuse(loop: ProgramLoop, *arguments: object, **options: object) -> NoReturn:
+        loop.refuse(f"loop.{name}()")
+
+    return refuse
+
+
+class ProgramLoop(EventLoop):
+    """An event loop that refuses real I/O and threads, and keeps the exceptions that nobody has seen."""
+
+    def __init__(self, world: World) -> None:
+        #: The exceptions of callbacks and of the clients' own tasks, which the program cannot catch.
+        self.errors: list[BaseException] = []
+        super().__init__(world.clock, self.errors.append)
+        #: The number of callbacks that were scheduled.
+        self.steps_count = 0
+        self._world = world
+        self._tasks_count = 0
+        self._failed_tasks: list[asyncio.Task[Any]] = []
+        #: The exceptions of futures that were collected as garbage. None between two programs.
+        self._dropped_errors: list[BaseException] | None = None
+        self.set_task_factory(self._new_task)
+        _audit_real_events()
+
+    def __del__(self) -> None:
+        """There is nothing to close: each program has ended with `abandon`."""
+
+    # --- one program -----------------------------------------------------------------------------
+
+    @contextmanager
+    def in_place_of_real_loop(self) -> Iterator[None]:
+        """Set aside the event loop and the task of the caller, as in an `async def` test. A thread can have only one of each."""
+        outer_loop = _running_loop()
+        outer_task = None if outer_loop is None else asyncio.current_task()
+        if outer_loop is not None and outer_task is not None:
+            asyncio._leave_task(outer_loop, outer_task)
+        asyncio._set_running_loop(None)
+        self.steps_count, self._dropped_errors = 0, []
+        try:
+            with _refusing_threads():
+                yield
+        finally:
+            self._dropped_errors = None
+            asyncio._set_running_loop(outer_loop)
+            if outer_loop is not None and outer_task is not None:
+                asyncio._enter_task(outer_loop, outer_task)
+
+    def take_unseen_errors(self) -> list[BaseException]:
+        """Return and forget `errors`, and the exceptions of tasks and futures that nobody has retrieved."""
+        has_failures = bool(self._failed_tasks)
+        errors = [*self.errors, *filter(None, map(_unretrieved_error, self._failed_tasks))]
+        self.errors.clear()
+        self._failed_tasks.clear()
+        if has_failures:
+            gc.collect()  # The future of `gather` takes over the exception of a task, and only its destructor tells of it.
+        return errors + (self._dropped_errors or [])
+
+    def describe_tasks(self) -> str:
+        """Return where the tasks of the program wait."""
+        places = [place for task in self.tasks if (place := _format(_awaiting_frames(task.get_coro())))]
+        return "".join(f"\nA task waits at:\n{place}" for place in places[:_SHOWN_TASKS_COUNT])
+
+    def refuse(self, what: str) -> NoReturn:
+        """End the run, even if the program catches the error."""
+        way_out = "use cluster.client() for hraft, and replace everything else by a fake that waits with asyncio.sleep"
+        frames = traceback.extract_stack()
+        first = max((index for index, frame in enumerate(frames) if frame.filename.endswith("event_loop.py")), default=0)
+        place = _format(frames[first:])
+        self._world.report(Violation("real I/O and threads cannot be simulated", f"{what} was called: {way_out}\n{place}"))
+        raise RuntimeError(f"{what} cannot be simulated: {way_out}")
+
+    # --- what asyncio calls ----------------------------------------------------------------------
+
+    def call_at(self, *arguments: Any, **options: Any) -> asyncio.TimerHandle:  # type: ignore[override]
+        self.steps_count += 1
+        return super().call_at(*arguments, **options)
+
+    def default_exception_handler(self, context: dict[str, Any]) -> None:
+        error = context.get("exception")
+        if error is None or self._dropped_errors is None:
+            super().default_exception_handler(context)
+        elif not isinstance(error, asyncio.CancelledError):
+            self._dropped_errors.append(error)
+
+    def _new_task(self, loop: asyncio.AbstractEventLoop, coroutine: Any, **options: Any) -> asyncio.Task[Any]:
+        self._tasks_count += 1
+        return _Task(coroutine, self._tasks_count, loop=loop, **options)
+
+    def _task_ended(self, task: asyncio.Task[Any]) -> None:
+        super()._task_ended(task)
+        if task._log_traceback:
+            self._failed_tasks.append(task)
+
+
+for _name in (
+    *("run_in_executor", "call_soon_threadsafe", "add_signal_handler", "subprocess_exec", "subprocess_shell"),
+    *("getaddrinfo", "getnameinfo", "add_reader", "add_writer", "connect_read_pipe", "connect_write_pipe"),
+    *("create_connection", "create_server", "create_unix_connection", "create_unix_server", "create_datagram_endpoint"),
+    *("connect_accepted_socket", *(name for name in dir(asyncio.AbstractEventLoop) if name.startswith("sock_"))),
+):
+    setattr(ProgramLoop, _name, _refusal(_name))
+
+
+@cache
+def _audit_real_events() -> None:
+    """Add the hook once, because Python cannot remove it. It does nothing outside the callbacks of a `ProgramLoop`."""
+
+    def audit(event: str, arguments: tuple[Any, ...]) -> None:
+        if event in _REAL_EVENTS and isinstance(loop := _running_loop(), ProgramLoop):
+            loop.refuse(f"{event}()")
+
+    sys.addaudithook(audit)
+
+
+@contextmanager
+def _refusing_threads() -> Iterator[None]:
+    """Replace `Thread.start` for a while, because it has no audit event in some versions of Python."""
+    start = threading.Thread.start
+
+    def checked_start(thread: threading.Thread) -> None:
+        if isinstance(loop := _running_loop(), ProgramLoop):
+            loop.refuse("Thread.start()")
+        start(thread)
+
+    threading.Thread.start = checked_start  # type: ignore[method-assign, assignment]
+    try:
+        yield
+    finally:
+        threading.Thread.start = start  # type: ignore[method-assign]
+
+
+def _running_loop() -> asyncio.AbstractEventLoop | None:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:
+        return None
+
+
+def _unretrieved_error(task: asyncio.Task[Any]) -> BaseException | None:
+    return task.exception() if task._log_traceback else None
+
+
+def _awaiting_frames(coroutine: Any) -> Iterator[traceback.FrameSummary]:
+    while (frame := getattr(coroutine, "cr_frame", None)) is not None:
+        yield traceback.FrameSummary(frame.f_code.co_filename, frame.f_lineno, frame.f_code.co_name)
+        coroutine = coroutine.cr_await
+
+
+def _format(frames: Iterable[traceback.FrameSummary]) -> str:
+    return "".join(traceback.format_list([frame for frame in frames if not frame.filename.startswith(_OWN_FOLDERS)])).rstrip()

@@ -1,0 +1,220 @@
+"""The shape of a world, drawn from its seed: nodes, clients, timing, disks, and which kinds of faults it has.
+
+Every world has some kinds of faults and not others (swarm testing), because a fault that always comes with all others hides
+behind them. Every field can be overridden, to reduce a failing world to a smaller one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from random import Random
+from typing import Any
+
+from hraft.feature_level import FEATURE_LEVEL
+from hraft.limits import StoreLimits
+from hraft.node.interface import SnapshotPolicy, Timing
+from hraft.simulation.machine.network import Faults
+
+#: Faults that happen from time to time. `hraft.simulation.nodes.faults` describes them.
+FAULT_KINDS = (
+    "partition",
+    "one_way_partition",
+    "partial_partition",
+    "flapping",
+    "failing_links",
+    "swizzle",
+    "slow_links",
+    "crash",
+    "crash_leader",
+    "crash_after_save",
+    "crash_new_leader",
+    "crash_after_answer",
+    "power_cut",
+    "slow_disk",
+    "stalled_disk",
+    "failing_disk",
+    "full_disk",
+    "pause",
+    "pause_quorum",
+    "pause_all",
+    "missing_files",
+    "wipe",
+    "join",
+    "remove",
+    "transfer",
+    "overlapping_snapshots",
+    "new_addresses",
+)
+#: Conditions that last for the whole run: of the messages, clocks, processes or writes.
+STEADY_KINDS = ("loss", "duplicates", "delay", "drift", "late_ticks", "long_jobs", "large_entries")
+ALL_KINDS = (*STEADY_KINDS, *FAULT_KINDS)
+
+MINUTE_SECONDS = 60.0
+#: The default duration of a world, in simulated time.
+WORLD_SECONDS = 5 * MINUTE_SECONDS
+NODES_COUNT_LIMIT = 7
+#: For worlds with large entries: lower limits have the same effect as entries of megabytes, and are faster.
+SMALL_MESSAGES = {"append_bytes": 4_000, "inflight_bytes": 16_000, "uncommitted_bytes": 200_000}
+LARGE_VALUE_CHARACTERS = 50_000
+
+
+@dataclass(frozen=True, slots=True)
+class Shape:
+    """The parameters of one world. `faults` has the mean interval of each kind of fault in seconds."""
+
+    seed: int
+    seconds: float
+    nodes_count: int
+    clients_count: int
+    keys_count: int
+    kinds: tuple[str, ...]
+    faults: Mapping[str, float]
+    messages: Faults
+    timing: Timing
+    snapshot_policy: SnapshotPolicy
+    clock_rates: tuple[float, ...]
+    think_seconds: float
+    #: The range of the clients' timeouts.
+    client_timeout_seconds: tuple[float, float]
+    #: The share of clients that use a session, and retry their writes.
+    exactly_once_share: float
+    store_limits: StoreLimits
+    #: The feature level of the release that the nodes run until their first restart.
+    release_level: int
+    #: Settings of the Raft core, such as the size of messages. Small ones split entries that usually arrive together.
+    core_settings: Mapping[str, int]
+    #: The probability that a power cut loses a write without fsync.
+    loss_chance: float
+    disk_seconds: tuple[float, float]
+    #: The share of saves that finish within the event that starts them.
+    immediate_saves_share: float
+    segment_bytes: int
+    padding_bytes: int
+    #: The interval at which members compare their states; None for never.
+    check_interval_seconds: float | None
+    #: The probability that an event takes up to a tick, so that the next tick is late.
+    busy_share: float
+    #: The maximum duration of a background job, such as writing or loading a snapshot.
+    job_seconds: float
+    #: The share of writes that are many times larger than a message.
+    large_share: float
+
+    @property
+    def can_read_by_lease(self) -> bool:
+        """Whether lease reads must be linearizable: they rely on clocks that run equally fast."""
+        return "drift" not in self.kinds
+
+    @property
+    def election_timeout_seconds(self) -> float:
+        """The minimum election timeout, on a clock of normal speed."""
+        return self.timing.tick_seconds * self.timing.election_timeout_ticks
+
+
+@dataclass(frozen=True, slots=True)
+class Selection:
+    """A seed, and overrides of what it determines. None leaves a value to the seed.
+
+    `kinds` are the only kinds of faults that the world may have.
+    """
+
+    seed: int
+    seconds: float = WORLD_SECONDS
+    nodes_count: int | None = None
+    clients_count: int | None = None
+    kinds: tuple[str, ...] | None = None
+
+    def shape(self) -> Shape:
+        """Return the shape of the selected world."""
+        given = {"nodes_count": self.nodes_count, "clients_count": self.clients_count, "kinds": self.kinds}
+        return draw_shape(self.seed, self.seconds, **{name: value for name, value in given.items() if value is not None})
+
+    def command(self) -> str:
+        """Return the command line that runs this world."""
+        options = {
+            "seconds": None if self.seconds == WORLD_SECONDS else f"{self.seconds:g}",
+            "nodes": self.nodes_count,
+            "clients": self.clients_count,
+            "faults": None if self.kinds is None else ",".join(self.kinds) or "none",
+        }
+        given = [f" --{name} {value}" for name, value in options.items() if value is not None]
+        return f"python -m hraft.simulation --seed {self.seed}{''.join(given)}"
+
+
+def draw_shape(seed: int, seconds: float = WORLD_SECONDS, **given: Any) -> Shape:
+    """Draw the shape of a world from its seed. Fields that are `given` do not change the others.
+
+    `kinds` are the only kinds of faults that the world may have.
+    """
+    kinds = given.pop("kinds", ALL_KINDS)
+    random = Random(f"{seed}/shape")
+    share = random.choice((0.15, 0.3, 0.5))
+    # A random stream for each kind, so that a new kind does not change the faults of existing seeds.
+    streams = {kind: Random(f"{seed}/{kind}") for kind in ALL_KINDS}
+    drawn = {kind: _log_uniform(stream, 4.0, 60.0) for kind, stream in streams.items() if stream.random() < share}
+    has = {kind: every for kind, every in drawn.items() if kind in kinds}
+    loss = random.uniform(0.0, 0.3)
+    duplicates = random.uniform(0.0, 0.5)
+    delay = random.choice((0.01, 0.03, 0.1))
+    rates = [random.choice((0.9, 1.0, 1.1)) for _ in range(NODES_COUNT_LIMIT)]
+    rates[random.randrange(3)] = random.choice((0.5, 2.0))
+    nodes_count = random.choice((1, 2, 3, 3, 3, 4, 5, 5, 5))
+    tick_seconds = random.choice((0.05, 0.1))
+    heartbeat_interval_ticks, election_timeout_ticks = 2, random.choice((10, 12, 20))
+    disk_seconds = random.choice((0.002, 0.01, 0.03, 0.1))
+    if "late_ticks" in has and random.random() < 0.5:  # A late tick matters more if there are few of them.
+        heartbeat_interval_ticks, election_timeout_ticks, tick_seconds = 1, random.choice((3, 4, 6)), 0.1
+        disk_seconds = min(disk_seconds, 0.01)
+    entries_count = random.choice((5, 10, 20, 50, 100))
+    shape = Shape(
+        seed=seed,
+        seconds=seconds,
+        nodes_count=nodes_count,
+        clients_count=random.randint(1, 4),
+        keys_count=random.randint(1, 5),
+        kinds=tuple(has),
+        faults={kind: every for kind, every in has.items() if kind in FAULT_KINDS},
+        messages=Faults(
+            loss_chance=loss if "loss" in has else 0.0,
+            duplicate_chance=duplicates if "duplicates" in has else 0.0,
+            delay_seconds=(0.0005, delay if "delay" in has else 0.004),
+        ),
+        timing=Timing(tick_seconds, heartbeat_interval_ticks, election_timeout_ticks),
+        snapshot_policy=SnapshotPolicy(
+            entries_count=entries_count,
+            kept_entries_count=random.choice((0, 2, 10, 50)),
+            # Large entries make large snapshots, which must still arrive in time when all faults are over.
+            chunk_bytes=random.choice((2_000, 8_000, 32_000)) * (10 if "large_entries" in has else 1),
+        ),
+        clock_rates=tuple(rates) if "drift" in has else (1.0,) * NODES_COUNT_LIMIT,
+        think_seconds=_log_uniform(random, 0.2, 2.0),
+        client_timeout_seconds=random.choice(((0.5, 3.0), (3.0, 12.0))),
+        core_settings={
+            "append_entries_count": random.choice((1, 2, 2048)),
+            "inflight_messages_count": random.choice((1, 2, 64)),
+            **(SMALL_MESSAGES if "large_entries" in has else {}),
+        },
+        loss_chance=random.uniform(0.8, 1.0),
+        disk_seconds=(0.0005, disk_seconds),
+        segment_bytes=random.choice((2_000, 8_000, 64_000)),
+        padding_bytes=random.choice((0, 512, 4096)),
+        exactly_once_share=random.choice((0.0, 0.5, 1.0)),
+        store_limits=StoreLimits(
+            history_events_count=random.choice((10, 50, 500)),
+            sessions_count=random.choice((2, 10, 100)),
+            session_answers_count=random.choice((1, 4, 64)),
+            lease_slice_keys_count=Random(f"{seed}/slices").choice((1, 2, 1000)),
+        ),
+        release_level=Random(f"{seed}/upgrade").choice((0, *range(FEATURE_LEVEL), *[FEATURE_LEVEL] * 6)),
+        check_interval_seconds=random.choice((None, None, None, 5.0)),
+        immediate_saves_share=random.choice((0.0, 0.0, 0.3, 0.9)),
+        busy_share=random.choice((0.01, 0.1)) if "late_ticks" in has else 0.0,
+        job_seconds=random.choice((1.0, 5.0, 20.0)) if "long_jobs" in has else 0.0,
+        large_share=random.choice((0.02, 0.2)) if "large_entries" in has else 0.0,
+    )
+    return replace(shape, **given)
+
+
+def _log_uniform(random: Random, low: float, high: float) -> float:
+    """Draw a number between the two with a uniform logarithm."""
+    return float(low * (high / low) ** random.random())

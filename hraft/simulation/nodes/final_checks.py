@@ -1,0 +1,237 @@
+"""The end of a simulated run: all faults are over, so the cluster must recover, and nothing may be lost (N12, L21).
+
+Availability is only checked here, because no cluster can guarantee it under faults.
+"""
+
+from __future__ import annotations
+
+import gc
+from collections import defaultdict
+from collections.abc import Callable
+
+from hraft.errors import NotLeader, OutcomeUnknown, ProposalDropped
+from hraft.kv.commands import Set, encode_command
+from hraft.kv.history import Change
+from hraft.kv.store import KeyValueStore
+from hraft.raft.quorum import majority_count
+from hraft.raft.types import EntryKind, Role
+from hraft.simulation.checks.checked_world import CheckedWorld
+from hraft.simulation.checks.disk_check import check_damaged_copies
+from hraft.simulation.checks.store_check import check_invariants, check_restored
+from hraft.simulation.machine.node import CLUSTER_ID, SimulatedNode
+from hraft.simulation.machine.trace import Violation
+from hraft.simulation.nodes.acknowledged_writes import Outcome
+from hraft.simulation.nodes.faults import CHANGE_SECONDS, slow_jobs, transfer_leadership
+from hraft.simulation.nodes.workload import Workload
+
+#: From the end of all faults until all members are equal. Snapshots may have to be sent.
+SETTLE_SECONDS = 60.0
+#: A write is acknowledged within so many election timeouts.
+WRITE_TIMEOUTS_COUNT = 5
+#: The same after a crash of the leader, when a new one has to be elected first.
+FAILOVER_TIMEOUTS_COUNT = 10
+#: How long a member loads its first snapshot, in election timeouts, and the maximum for later ones.
+LOAD_TIMEOUTS_COUNT = 20
+LOAD_SECONDS = 5.0
+#: Long enough for all leases to expire.
+QUIET_SECONDS = 15.0
+_RETRY_SECONDS = 0.1
+_CHECKED_BYTES = 200_000
+_WRITE_INTERVAL_SECONDS = 0.05
+
+
+def check_end(world: CheckedWorld, workload: Workload | None) -> None:
+    """Run all final checks. To be called when the faults are healed and the workload has stopped. Raises Violation."""
+    world.run_until(lambda: is_settled(world), SETTLE_SECONDS, "all members agree")
+    if workload is not None:
+        for node in world.members():
+            _write_once(world, workload, node, node.node_id, WRITE_TIMEOUTS_COUNT)
+        if "long_jobs" in world.shape.kinds:
+            _check_catch_up(world, workload)
+        world.run(QUIET_SECONDS)
+        world.run_until(lambda: is_settled(world), SETTLE_SECONDS, "all members agree")
+        _check_history(world, workload)
+        workload.leases.check_all_ended(world.members()[0].state_machine)
+    _check_equal_states(world)
+    _check_logs(world)
+    _check_disks(world)
+    gc.collect()  # Makes Deferreds log their unhandled errors.
+    world.run(0.0)
+    if workload is not None:
+        workload.writes.finish()
+
+
+def is_settled(world: CheckedWorld) -> bool:
+    """Return whether there is one leader, known to all members and accepting proposals, and all have applied the whole log."""
+    leader = world.leader()
+    if leader is None or not leader.state.is_configuration_committed or leader.state.configuration.learners:
+        return False
+    if leader.state.leadership is None or leader.state.leadership.transfer is not None:
+        return False
+    last_index = leader.state.log.last_index
+    return all(
+        node.is_up
+        and node.state.leader_id == leader.node_id
+        and node.state.term == leader.state.term
+        and node.service.status().applied_index == last_index
+        and not node.is_disk_full
+        for node in world.members()
+    )
+
+
+def _write_once(world: CheckedWorld, workload: Workload, node: SimulatedNode, name: str, timeouts_count: int) -> None:
+    """Write a value, with retries until the deadline: a slow disk may still cause an election. Raises Violation."""
+    deadline, attempts_count = world.clock.now + timeouts_count * world.shape.election_timeout_seconds, 1
+    while not _is_written(world, workload, node, f"{name}-{attempts_count}", deadline):
+        if world.clock.now > deadline:
+            raise Violation(
+                "a write is acknowledged in time", f"{attempts_count} writes through {node.node_id}; {world.describe()}"
+            )
+        attempts_count += 1
+        world.run(_RETRY_SECONDS)
+
+
+def _check_catch_up(world: CheckedWorld, workload: Workload) -> None:
+    """Check that a member can load a snapshot while clients write.
+
+    It must not become leader before it has finished. So writes must continue when the leader crashes or transfers its leadership
+    in the meantime.
+    """
+    world.run(CHANGE_SECONDS)  # The members must not change meanwhile, and a removal that was requested earlier may still come.
+    members = world.members()
+    if len(members) < max(3, majority_count(len(world.configuration.voters)) + 1):
+        return
+    late = next(node for node in members if node.role is not Role.LEADER)
+    others = [node for node in members if node is not late]
+
+    def is_left_behind() -> bool:
+        late.crash()  # Again, if an earlier fault has scheduled a start.
+        return all(node.state.log.base.index > world.disks.expected(late).last_index for node in others)
+
+    def has_log() -> bool:
+        leader = world.leader()
+        return leader in others and leader is not None and late.state.log.last_index == leader.state.log.last_index
+
+    _write_until(world, workload, others[0], is_left_behind, "no member has the entries that another one needs")
+    late.start()
+    background = late.running.background
+    loading = world.conditions.until(lambda: late.is_loading_snapshot)
+    loading.addCallback(lambda _: background.stall())
+    _write_until(world, workload, others[0], lambda: loading.called, "it receives a snapshot")
+    world.run_until(has_log, SETTLE_SECONDS, "its log is complete, so that others would vote for it")
+    world.run(world.shape.election_timeout_seconds)
+    leader = world.leader() or others[0]
+    other = next(node for node in others if node is not leader)
+    if world.stream("ending").random() < 0.5:
+        leader.crash()
+    else:
+        transfer_leadership(world)
+    end = world.clock.now + LOAD_TIMEOUTS_COUNT * world.shape.election_timeout_seconds
+    _write_until(world, workload, other, lambda: world.clock.now > end, "another member leads")
+    slow_jobs(world, LOAD_SECONDS)
+    background.resume()
+    begin_index = world.commit_index
+    _write_until(world, workload, other, lambda: late.service.status().applied_index > begin_index, "it has caught up")
+    slow_jobs(world, 0.0)
+    leader.start()
+    world.run_until(lambda: is_settled(world), SETTLE_SECONDS, "all members agree")
+
+
+def _write_until(world: CheckedWorld, workload: Workload, node: SimulatedNode, condition: Callable[[], bool], what: str) -> None:
+    """Write one value after the other until the condition holds. Each write must be acknowledged in time."""
+    end, writes_count = world.clock.now + SETTLE_SECONDS, 0
+    while not condition():
+        if world.clock.now > end:
+            raise Violation(
+                "a member catches up while clients write", f"not within {SETTLE_SECONDS:g} s: {what}; {world.describe()}"
+            )
+        writes_count += 1
+        _write_once(world, workload, node, f"{what}-{writes_count}", FAILOVER_TIMEOUTS_COUNT)
+        world.run(_WRITE_INTERVAL_SECONDS)
+
+
+def _is_written(world: CheckedWorld, workload: Workload, node: SimulatedNode, value: str, deadline: float) -> bool:
+    """Write a value through a node. Return whether the write was acknowledged."""
+    write = workload.writes.begin("end", encode_command(Set(b"end", value.encode())))
+
+    def submit() -> None:
+        response = workload.writes.submit(write, node)
+        response.addErrback(lambda failure: failure.trap(NotLeader, ProposalDropped, OutcomeUnknown))
+        response.addErrback(world.report_failure)
+
+    node.running.process.callLater(0, submit)
+    what = f"a write through {node.node_id} is acknowledged"
+    world.run_until(lambda: write.outcome is not None, max(0.0, deadline - world.clock.now), what)
+    return write.outcome is Outcome.DONE
+
+
+def _check_history(world: CheckedWorld, workload: Workload) -> None:
+    """Check that the history is linearizable: all results are those of a store that executes the committed log in order.
+
+    The log respects real time. A write is appended after all entries that were committed before it was sent, and `check_read`
+    checks the same for reads. `AcknowledgedWrites` compares the results that clients have received with those in the log.
+    """
+    reads = defaultdict(list)
+    for index, records in workload.reads:
+        reads[index].append(records)
+    model, changes = KeyValueStore(world.shape.store_limits), dict[int, Change]()
+    level = 0
+    for entry in world.committed_log.entries:
+        if entry.configuration is not None:
+            level = entry.configuration.feature_level
+            model.use_feature_level(level)
+        if entry.kind is EntryKind.COMMAND:
+            revision = model.revision
+            expected, found = model.apply(entry.index, entry.command), world.committed_log.result_at(entry.index)
+            changes.update((change.revision, change) for change in model.changes_after(max(revision, model.oldest_revision)))
+            if found != expected:
+                raise Violation("a result is that of the log", f"entry {entry.index} returned {found}, not {expected}")
+            workload.expiring_keys.applied(entry, model)
+            # These checks visit the whole store, so a large one is checked after some commands only.
+            if entry.index % (1 + (model.size_bytes + model.history_bytes) // _CHECKED_BYTES) == 0:
+                check_invariants(model, level)
+                check_restored(model, level)
+        for records in reads[entry.index]:
+            in_log = {key: model.get(key) for key in records}
+            if records != in_log:
+                raise Violation("a read is that of the log", f"a read after entry {entry.index} returned {records}, not {in_log}")
+    for change in workload.watcher.changes:
+        if change != changes[change.revision]:
+            raise Violation("a watch delivers the committed changes", f"{change}, and not {changes[change.revision]}")
+    node = world.members()[0]
+    if node.state_machine.state_hash() != model.state_hash():
+        raise Violation("final durability", f"the state of {node.node_id} is not the result of the committed commands")
+
+
+def _check_equal_states(world: CheckedWorld) -> None:
+    """Check that all members have the same state, and would write the same snapshot."""
+    states = {node.node_id: list(node.state_machine.snapshot()) for node in world.members()}
+    first = next(iter(states))
+    for node_id, state in states.items():
+        if state != states[first]:
+            raise Violation("equal states", f"{node_id} has {state[:20]}, {first} has {states[first][:20]}")
+
+
+def _check_logs(world: CheckedWorld) -> None:
+    """Check that every member has the committed log, from its first entry on."""
+    for node in world.members():
+        log = node.state.log
+        if log.last_index != world.commit_index:
+            raise Violation("equal logs", f"{node.node_id} ends at {log.last_index}, the committed log at {world.commit_index}")
+        for entry in log.between(log.first_index, log.last_index):
+            if entry != world.committed_log.entries[entry.index - 1]:
+                raise Violation(
+                    "equal logs", f"{node.node_id} has {entry}, committed is {world.committed_log.entries[entry.index - 1]}"
+                )
+
+
+def _check_disks(world: CheckedWorld) -> None:
+    """Check what each disk would hold after a power cut now that loses everything without fsync (D14), and with damaged files."""
+    random = world.stream("damage")
+    for node in world.nodes.values():
+        if node.disk.has_failed and node.instance is not None and node.service.removal is not None:
+            continue  # A job of a node that was removed from the cluster. The node writes nothing more, so it need not stop.
+        if node.disk.has_failed:
+            raise Violation("a node continued after a disk failure", node.describe())
+        world.disks.check_after_power_cut(node)
+        check_damaged_copies(node.disk, CLUSTER_ID, random)
