@@ -58,14 +58,18 @@ SUBCOMMANDS: dict[str, dict[str, tuple[str, str, str]]] = {
         "status": ("operating.cluster", "status", "Show the status of each node."),
         "members": ("operating.cluster", "members", "List, add, remove, replace or promote members."),
         "transfer": ("operating.cluster", "transfer", "Transfer the leadership to another node."),
-        "doctor": ("operating.doctor", "doctor", "Check a cluster or a data directory, and explain how to solve problems."),
+        "doctor": (
+            "operating.doctor.command",
+            "doctor",
+            "Check a cluster or a data directory, and explain how to solve problems.",
+        ),
         "top": ("operating.top", "top", "Show which clients, requests and keys keep the nodes busy."),
         "bench": ("operating.bench", "bench", "Measure the throughput and latency."),
     },
     "Backup and recovery": {
-        "backup": ("backup.log", "backup", "Write a backup of the store to a file."),
-        "restore": ("backup.log", "restore", "Create a new cluster from a backup."),
-        "recover": ("backup.log", "recover", "Create a new cluster after the permanent loss of a majority."),
+        "backup": ("backup.backup", "backup", "Write a backup of the store to a file."),
+        "restore": ("backup.backup", "restore", "Create a new cluster from a backup."),
+        "recover": ("backup.backup", "recover", "Create a new cluster after the permanent loss of a majority."),
         "log": ("backup.log", "log", "Inspect the data directory of a stopped node."),
     },
     "Deployment": {

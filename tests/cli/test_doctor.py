@@ -13,17 +13,11 @@ from unittest import TestCase
 import pytest
 from twisted.internet.defer import Deferred
 
-from hraft.cli.operating.doctor import (
-    Finding,
-    Level,
-    Login,
-    Look,
-    _numbers,
-    findings_of_cluster,
-    findings_of_directory,
-    findings_of_machines,
-    look_at_all,
-)
+from hraft.cli.operating.doctor.cluster import findings_of_cluster
+from hraft.cli.operating.doctor.directory import findings_of_directory
+from hraft.cli.operating.doctor.findings import Finding, Level
+from hraft.cli.operating.doctor.looks import Login, Look, _numbers, look_at_all
+from hraft.cli.operating.doctor.machines import findings_of_machines
 from hraft.client.results import ClusterView
 from hraft.client.twisted_client import TwistedClient
 from hraft.client.wire.messages import Response

@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraft.client.client import Client
-from hraft.client.twisted_client import TwistedDriver
+from hraft.client.drivers.twisted import TwistedDriver
 from tests.support.fake_cluster import FakeCluster, RequestBody
 
 T = TypeVar("T")

@@ -12,7 +12,7 @@ import pytest
 from aiohttp.resolver import DefaultResolver
 
 from hraft import AsyncioClient, Unavailable
-from hraft.client import asyncio_client
+from hraft.client.drivers import asyncio as asyncio_driver
 from hraft.client.drivers.interface import NotSent
 from hraft.client.drivers.tls import TlsFiles
 
@@ -34,7 +34,7 @@ def test_a_write_that_waits_for_dns_was_not_sent(monkeypatch):
             await client.put("a", "1")
 
     monkeypatch.setattr(DefaultResolver, "resolve", never)
-    monkeypatch.setattr(asyncio_client, "CONNECT_TIMEOUT_SECONDS", 0.01)
+    monkeypatch.setattr(asyncio_driver, "CONNECT_TIMEOUT_SECONDS", 0.01)
     monkeypatch.setattr("hraft.client.routing.caller.pause_seconds", lambda *arguments: 5.0)
     with pytest.raises(Unavailable, match="timeout while connecting"):
         run(write())
@@ -50,7 +50,7 @@ def test_each_connection_looks_up_its_name_anew_whenever_idle_connections_are_cl
         return [{"hostname": host, "host": "127.0.0.1", "port": port, "family": socket.AF_INET, "proto": 0, "flags": 0}]
 
     async def send_twice(url):
-        driver = asyncio_client.AsyncioDriver(TlsFiles(None, None, None))
+        driver = asyncio_driver.AsyncioDriver(TlsFiles(None, None, None))
         errors = []
         for is_closing in (False, True):
             sending = asyncio.gather(*(driver.send("GET", url, {}, None, 60) for _ in range(3)), return_exceptions=True)
@@ -93,13 +93,13 @@ if sys.version_info >= (3, 11):  # Python 3.10 has no asyncio.timeout to correct
             with pytest.raises(asyncio.CancelledError):
                 await asyncio.Event().wait()
             try:
-                async with asyncio_client.timeout(0):
+                async with asyncio_driver.timeout(0):
                     await asyncio.Event().wait()
             except (asyncio.CancelledError, TimeoutError) as error:
                 return isinstance(error, asyncio.CancelledError)
 
         monkeypatch.setattr(asyncio, "timeout", OldTimeout)
-        monkeypatch.setattr(asyncio_client, "timeout", asyncio_client._corrected_timeout)
+        monkeypatch.setattr(asyncio_driver, "timeout", asyncio_driver._corrected_timeout)
         assert is_cancelled_again == run(release())
 
 
@@ -114,7 +114,7 @@ def test_responses_are_read_into_small_buffers():
 
     async def connect():
         with socket.create_server(("127.0.0.1", 0)) as server:
-            connector = asyncio_client._Connector(socket_factory=lambda address: Socket(*address[:3]))
+            connector = asyncio_driver._Connector(socket_factory=lambda address: Socket(*address[:3]))
             async with aiohttp.ClientSession(connector=connector) as session:
                 response = asyncio.ensure_future(session.get(f"http://127.0.0.1:{server.getsockname()[1]}/"))
                 server.setblocking(False)

@@ -6,7 +6,7 @@ from collections import Counter
 
 from twisted.internet.task import deferLater
 
-from hraft.client.twisted_client import _Latch
+from hraft.client.drivers.twisted import _Latch
 from tests.client.client_cases import ClientTestCase
 
 

@@ -20,10 +20,10 @@ from twisted.web.client import Agent
 from twisted.web.iweb import IAgentEndpointFactory
 from zope.interface import directlyProvides
 
+from hraft.client.drivers.twisted import TwistedDriver
 from hraft.client.routing.caller import Caller
 from hraft.client.routing.endpoints import EndpointList
 from hraft.client.routing.timeouts import Timeouts
-from hraft.client.twisted_client import TwistedDriver
 from hraft.errors import ChangeRefused, WrongPeer
 from hraft.net.addresses import Address, parse_target
 from hraft.net.sockets import http_hint

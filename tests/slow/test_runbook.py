@@ -34,7 +34,7 @@ def sources() -> list[tuple[str, ast.AST]]:
     """Return all syntax tree nodes of the modules whose messages operators see."""
     found: list[tuple[str, ast.AST]] = []
     for path in sorted((ROOT / "hraft").rglob("*.py")):
-        is_about_directories = path.name in {"data_directory.py", "recovery.py", "doctor.py", "credentials.py", "certs.py"}
+        is_about_directories = {"data_directory.py", "recovery.py", "doctor", "credentials.py", "certs.py"} & set(path.parts[-2:])
         if is_about_directories or not {"simulation", "client", "cli"} & set(path.relative_to(ROOT).parts):
             found += ((path.relative_to(ROOT).as_posix(), node) for node in ast.walk(ast.parse(path.read_text("utf-8"))))
     return found

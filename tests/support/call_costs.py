@@ -18,7 +18,7 @@ from twisted.web.resource import Resource
 
 from hraft import LeaderElection, Lease, Lock, Mirror, Put
 from hraft.client.client import Client
-from hraft.client.twisted_client import TwistedDriver
+from hraft.client.drivers.twisted import TwistedDriver
 from tests.support.fake_cluster import RequestBody
 from tests.support.web_doubles import URL, Served
 

@@ -14,9 +14,9 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted.web.resource import Resource
 
 from hraft.client.client import Client
+from hraft.client.drivers.twisted import TwistedDriver
 from hraft.client.errors import ConditionFailed, LeaseNotFound, Refused
 from hraft.client.transactions import Compare, Delete, Get, Increment, Put
-from hraft.client.twisted_client import TwistedDriver
 from hraft.kv import commands
 from hraft.kv.commands import CloseSession
 from tests.support.fake_cluster import RequestBody

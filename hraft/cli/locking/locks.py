@@ -25,7 +25,8 @@ from hraft.cli.printing import complain, field, shown
 from hraft.cli.session import Session, bytes_of, pass_session
 from hraft.client.client import Client
 from hraft.client.errors import LockLost
-from hraft.client.recipes.locks import Incumbent, Lock, this_program
+from hraft.client.recipes.elections import Incumbent
+from hraft.client.recipes.locks import Lock, this_program
 from hraft.client.transactions import Fence
 
 #: How often the processes are checked while they end.

@@ -25,8 +25,8 @@ from hraft.cli.reactor import run_in_reactor
 from hraft.cli.session import Session, pass_session
 from hraft.client.client import Client
 from hraft.client.credentials import Credentials
+from hraft.client.drivers.twisted import EndpointFactory
 from hraft.client.errors import BadResponse, Unavailable
-from hraft.client.twisted_client import EndpointFactory
 from hraft.net.addresses import url_of
 from hraft.net.certificates import CertificateFiles
 

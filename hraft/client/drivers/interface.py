@@ -1,8 +1,7 @@
 """The I/O interface of the client.
 
 The client's logic is written once, as coroutines that wait only for the methods of a `Driver`. It knows neither a reactor nor an
-event loop. There are three drivers: `hraft.client.asyncio_client`, `hraft.client.twisted_client`, and
-`hraft.client.drivers.blocking`, whose methods block, so that coroutines never suspend.
+event loop. There are three drivers: `asyncio`, `twisted`, and `blocking`, whose methods block, so that coroutines never suspend.
 """
 
 from __future__ import annotations

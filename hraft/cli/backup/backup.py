@@ -1,0 +1,191 @@
+"""The subcommands backup, restore and recover."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from io import BufferedReader
+from typing import Any, cast
+
+import click
+
+from hraft.cli.backup.data_directory import has_store, held, read_store
+from hraft.cli.backup.recovery import planned_recovery
+from hraft.cli.backup.recovery import restore as restored_from
+from hraft.cli.printing import complain, output
+from hraft.cli.session import Session, is_without_leader, offline, pass_session
+from hraft.client.client import Client
+from hraft.client.errors import Unavailable
+from hraft.errors import BadAddress, FormatUnknown, LogCorrupted
+from hraft.net.addresses import parse_advertised
+from hraft.raft.types import Snapshot
+from hraft.storage.backup import BackupFile, copy_original, is_original
+from hraft.storage.files import LocalFileSystem
+
+
+def _address(context: click.Context, parameter: click.Parameter, value: str | None) -> str | None:
+    try:
+        return None if value is None else str(parse_advertised(value))
+    except BadAddress as error:
+        raise click.BadParameter(str(error)) from error
+
+
+def _is_stream(file: str) -> bool:
+    """Whether this is `-`, a pipe or a device, and not a regular or missing file."""
+    return file == "-" or file.startswith("/dev/") or (os.path.exists(file) and not os.path.isfile(file))
+
+
+@contextmanager
+def _seekable(file: str, directory: str) -> Iterator[str]:
+    """Yield the name of a backup that can be read twice. A stream or a changed file is copied, preferably next to `directory`."""
+    if not _is_stream(file) and is_original(file):
+        yield file
+        return
+    name = "stdin" if file == "-" else file
+    beside = os.path.dirname(os.path.abspath(os.path.expanduser(directory)))
+    # If the directory is the root of a volume, its parent is usually not writable.
+    with tempfile.NamedTemporaryFile(dir=beside if os.access(beside, os.W_OK) else None, prefix=".hraft-restore-") as copy:
+        with nullcontext(cast(BufferedReader, sys.stdin.buffer)) if file == "-" else open(file, "rb") as stream:
+            copy_original(stream, copy, name)
+        copy.flush()
+        try:
+            yield copy.name
+        except (LogCorrupted, FormatUnknown) as error:
+            raise type(error)(str(error).replace(copy.name, name)) from error
+
+
+@click.command()
+@click.argument("file", type=click.Path(dir_okay=False, allow_dash=True))
+@pass_session
+@offline
+def backup(session: Session, file: str) -> None:
+    """Write a consistent backup of the store to FILE, with all writes that were acknowledged before.
+
+    The data is written to FILE.writing, verified, and then renamed, which replaces an older FILE. With -, the verified data is
+    written to stdout.
+    """
+    with _regular_file(file) as path:
+        snapshot, size_bytes = _back_up(session, path)
+    told: dict[str, Any] = {"file": file, "index": snapshot.index, "term": snapshot.term, "bytes": size_bytes}
+    words = f"{file}: {size_bytes} bytes, all entries up to {snapshot.index}"
+    if _is_stream(file):
+        # Stdout may have the backup itself.
+        complain(json.dumps(told) if session.printing.is_json else words)
+    elif session.printing.is_json:
+        session.printing.document(told)
+    else:
+        session.printing.line(words)
+
+
+@contextmanager
+def _regular_file(file: str) -> Iterator[str]:
+    """Yield the name of a file to write to. If `file` is a stream, copy a temporary file to it at the end."""
+    if not _is_stream(file):
+        yield file
+        return
+    with tempfile.TemporaryDirectory(prefix="hraft-backup-") as directory:
+        yield f"{directory}/backup"
+        with (
+            output(),
+            open(f"{directory}/backup", "rb") as copy,
+            nullcontext(sys.stdout.buffer) if file == "-" else open(file, "wb") as stream,
+        ):
+            shutil.copyfileobj(copy, stream)
+            stream.flush()
+
+
+def _back_up(session: Session, path: str) -> tuple[Snapshot, int]:
+    """Write a backup to a file, and return its snapshot and size. Raises LogCorrupted if it could not be restored."""
+    writing = BackupFile(LocalFileSystem(), path)
+
+    async def body(client: Client) -> None:
+        try:
+            await client.snapshot(writing.append)
+        except Unavailable as error:
+            # A node waits for a leader for longer than the client waits for its refusal.
+            if await is_without_leader(client, session):
+                way_out = "start more of its nodes, or if they are lost, use `hraft recover` (docs/recovery.md#quorum-lost)"
+                session.fail(error, f"the cluster has no leader: {way_out}")
+            raise
+
+    try:
+        session.run(body)
+        if has_store(writing.temporary):
+            read_store(writing.temporary)
+        return writing.complete(), writing.size_bytes
+    except BaseException:
+        writing.abort()
+        raise
+
+
+@click.command()
+@click.argument("file", type=click.Path(dir_okay=False, allow_dash=True))
+@click.argument("directory")
+@click.option("--id", "node_id", help="Name of the first node of the new cluster.  [default: its Raft address]")
+@click.option(
+    "--raddr",
+    default="localhost:12000",
+    show_default=True,
+    callback=_address,
+    help="Raft address of this node for the other nodes.",
+)
+@click.option("--no-users", is_flag=True, help="Remove the users of the cluster, for example from a backup of another one.")
+@pass_session
+@offline
+def restore(session: Session, file: str, directory: str, node_id: str | None, raddr: str, no_users: bool) -> None:
+    """Create a new cluster with one node in DIRECTORY from the backup FILE.
+
+    With -, the backup is read from stdin. Start this node, and join the others with empty directories. Leases restart with
+    their full lifetime, and client sessions are removed.
+    """
+    with _seekable(file, directory) as path:
+        made = restored_from(path, directory, node_id or raddr, raddr, not no_users)
+    told: dict[str, Any] = {
+        "cluster_id": made.cluster_id,
+        "node_id": node_id or raddr,
+        "backup_cluster_id": made.backup_cluster_id,
+        "index": made.snapshot.index,
+        "keys": made.keys_count,
+        "revision": made.revision,
+        "users": made.users_count,
+    }
+    if made.users_count:
+        warning = "the backup has {} users, and some may have been removed since: check `hraft users list`, or use --no-users"
+        complain(f"hraft: {warning.format(made.users_count)}")
+    if session.printing.is_json:
+        session.printing.document(told)
+        return
+    session.printing.line(
+        f"{directory}: created cluster {made.cluster_id} with node {node_id or raddr}, {made.keys_count} keys at revision "
+        f"{made.revision}, from a backup of cluster {made.backup_cluster_id}"
+    )
+
+
+@click.command()
+@click.argument("directory")
+@click.argument("new_directory", required=False)
+@click.option("--raddr", callback=_address, help="Raft address of this node for the other nodes.  [default: unchanged]")
+@click.option("--skip-unsupported", is_flag=True, help="Leave out commands in the log that this version cannot apply.")
+@click.option("--application", is_flag=True, help="The node has its own state machine: copy its commands unchanged.")
+@pass_session
+@offline
+def recover(
+    session: Session, directory: str, new_directory: str | None, raddr: str | None, skip_unsupported: bool, application: bool
+) -> None:
+    """Create a new cluster after a permanent loss of the majority, from the data of a remaining node in DIRECTORY.
+
+    The cluster is created in NEW_DIRECTORY. Without it, only print what DIRECTORY contains and what may be lost. DIRECTORY is
+    never changed.
+    """
+    with held(directory) as path:
+        recovery = planned_recovery(path, raddr, skip_unsupported, application)
+    for sentence in recovery.sentences():
+        session.printing.line(sentence)
+    if new_directory is not None:
+        identity = recovery.carry_out(new_directory)
+        session.printing.line(f"{new_directory}: created cluster {identity.cluster_id} with node {identity.node_id}")

@@ -1,0 +1,278 @@
+"""The checks of a cluster as a whole: its leader, quorum, members, alarms, users and versions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+from hraft.cli.operating.doctor.findings import Finding, Level
+from hraft.cli.operating.doctor.looks import Login, Look, of_main_cluster
+from hraft.cli.operating.unreached_members import has_quorum, is_online
+from hraft.client.results import ClusterView
+from hraft.errors import BadAddress
+from hraft.limits import READY_LAG_ENTRIES_COUNT
+from hraft.net.addresses import Address, is_loopback, parse_address
+from hraft.net.certificates import AUTHORITY_WORDS
+from hraft.net.tls import renewal_advice
+
+#: A follower that has not heard from its leader for this time serves old data.
+AGE_MS: Final = 5_000
+
+
+def findings_of_cluster(looks: Sequence[Look]) -> list[Finding]:
+    """Return the results of all checks, causes before consequences."""
+    # The state of a removed node is outdated, and would report a lost quorum.
+    there = [look for look in looks if look.status and look.removed_index is None]
+    findings = list(_reached(looks))
+    if there:
+        findings += _identity(there)
+        # Nodes of other clusters do not count, even if they have the name of a member.
+        there = of_main_cluster(there)
+        view = _best_view(there)
+        for part in (_leader, _progress, _alarms, _users, _versions):
+            findings += part(there)
+        findings += [*_quorum(there, view), *_members(view)]
+    return findings
+
+
+def _best_view(there: Sequence[Look]) -> ClusterView:
+    """Prefer the view of the leader, because only the leader has the progress of all members."""
+    views = [look.view for look in sorted(there, key=lambda look: look.status["role"] != "leader") if look.view is not None]
+    return views[0]
+
+
+def _reached(looks: Sequence[Look]) -> Iterator[Finding]:
+    for look in looks:
+        if look.is_refusal:
+            advice = "pass credentials with --user, --password-file or --token-file"
+            yield Finding(Level.PROBLEM, "reachable", look.name, seen=f"it rejects the request: {look.error}", advice=advice)
+        elif look.error and look.is_online and "expired" not in look.error:
+            seen = f"online, but not checked, because this command cannot reach it: {look.error}"
+            yield Finding(Level.OK, "reachable", look.name, seen=seen)
+        elif look.error:
+            yield Finding(Level.PROBLEM, "reachable", look.name, seen=look.error, advice=_advice_for(look.error))
+        elif look.removed_index is not None:
+            advice = "stop it, or pass the address of a current member: docs/membership.md#members"
+            seen = f"it was removed from the cluster at index {look.removed_index}"
+            yield Finding(Level.PROBLEM, "member", look.name, seen=seen, advice=advice)
+        else:
+            yield Finding(Level.OK, "reachable", look.name, seen=f"responds at {look.url}")
+
+
+def _advice_for(error: str) -> str:
+    """Return what to do about a failed connection."""
+    if "our certificate has expired" in error:
+        return "renew the certificate of --cert"
+    if "certificate has expired" in error:
+        return renewal_advice(AUTHORITY_WORDS if "authority's certificate" in error else "the certificate")
+    if "certificate" in error or "TLS" in error:
+        return "check --cacert, --cert and --key, and those of the node: docs/security.md#when-it-does-not-work"
+    return "check its log; start it if it is not running, and check firewalls for its ports"
+
+
+def _identity(there: Sequence[Look]) -> Iterator[Finding]:
+    clusters = sorted({look.status["cluster_id"] for look in there})
+    if len(clusters) > 1:
+        names = {cluster: ", ".join(look.name for look in there if look.status["cluster_id"] == cluster) for cluster in clusters}
+        seen = f"the nodes belong to {len(clusters)} clusters: {', '.join(f'{each} ({names[each]})' for each in clusters)}"
+        yield Finding(
+            Level.PROBLEM,
+            "cluster",
+            "all",
+            seen=seen,
+            advice="pass only endpoints of one cluster; check the nodes of a load balancer, "
+            "and --join and the data directory of each",
+        )
+
+
+def _leader(there: Sequence[Look]) -> Iterator[Finding]:
+    leaders = sorted({look.status["leader"]["id"] or "none" for look in there})
+    terms = sorted({look.status["term"] for look in there})
+    if leaders == ["none"]:
+        advice = "start more voters and check that they can reach each other: docs/errors.md#hraftnoleader"
+        yield Finding(Level.PROBLEM, "leader", "all", seen="no node that responds has a leader", advice=advice)
+    elif len(leaders) > 1:
+        told = "; ".join(f"{look.name} reports {look.status['leader']['id'] or 'none'}" for look in there)
+        advice = (
+            "repeat in a few seconds, since this is normal during an election; if it persists, some nodes cannot reach the others"
+        )
+        yield Finding(Level.PROBLEM, "leader", "all", seen=told, advice=advice)
+    else:
+        yield Finding(Level.OK, "leader", leaders[0], seen=f"leader in term {terms[-1]}, confirmed by all nodes")
+    if len(terms) > 1:
+        told = ", ".join(f"{look.name} {look.status['term']}" for look in there)
+        yield Finding(
+            Level.WARNING,
+            "term",
+            "all",
+            seen=f"terms differ: {told}",
+            advice="repeat in a few seconds; if it persists, a node cannot reach the others",
+        )
+
+
+def _apart(there: Sequence[Look]) -> set[str]:
+    """Return the members that run, but take no part in Raft: they have lost entries, or the leader contradicts theirs."""
+    alarms = [alarm for look in there for alarm in look.status.get("alarms") or ()]
+    # The alarm of a comparison has hashes, and its members go on.
+    told = [
+        each for each in alarms if each["kind"] == "data_lost" or (each["kind"] == "state_differs" and not each.get("hashes"))
+    ]
+    return {member for alarm in told for member in alarm["members"]}
+
+
+def _progress(there: Sequence[Look]) -> Iterator[Finding]:
+    apart = _apart(there)  # Their alarms have better advice.
+    there = [look for look in there if look.name not in apart]
+    furthest_index = max((look.status["commit_index"] for look in there), default=0)
+    for look in there:
+        status = look.status
+        behind_count, unapplied_count = furthest_index - status["commit_index"], status["commit_index"] - status["applied_index"]
+        if max(behind_count, unapplied_count) > READY_LAG_ENTRIES_COUNT:
+            seen = f"{behind_count} committed entries are missing, and {unapplied_count} more are not applied"
+            advice = "it catches up if its disk and network are fast enough: docs/errors.md#hraftmemberlags"
+            yield Finding(Level.WARNING, "lag", look.name, seen=seen, advice=advice)
+        elif status["age_ms"] is None or status["age_ms"] > AGE_MS:
+            age = "of unknown age" if status["age_ms"] is None else f"{status['age_ms'] / 1000:.0f} s old"
+            advice = (
+                "it has no contact with the leader: check that it can reach the Raft addresses of the other members, and "
+                "they its own"
+            )
+            yield Finding(Level.WARNING, "age", look.name, seen=f"its data is {age}", advice=advice)
+        else:
+            yield Finding(
+                Level.OK, "progress", look.name, seen=f"up to date, all {status['commit_index']} committed entries applied"
+            )
+
+
+def _quorum(there: Sequence[Look], view: ClusterView) -> Iterator[Finding]:
+    voters = [member for member in view.members if member.is_voter]
+    needed_count = len(voters) // 2 + 1
+    names = {look.name for look in there}
+    apart = _apart(there)
+    heard = [member for member in voters if (member.node_id in names or is_online(member)) and member.node_id not in apart]
+    seen = f"{len(heard)} of {len(voters)} voters online"
+    spare_count = len(heard) - needed_count
+    if spare_count < 0 and any(has_quorum(look.status) for look in there):
+        seen = "the cluster has a quorum, but the nodes that respond do not report which voters are online"
+        yield Finding(Level.WARNING, "quorum", "all", seen=seen, advice="run this command where it can reach the leader")
+    elif spare_count < 0:
+        # The nodes that respond may be a minority that is cut off, like this command.
+        advice = (
+            "check the other voters on their own machines, since they may have a quorum without this node, and start them: "
+            "docs/errors.md#hraftnoleader"
+        )
+        yield Finding(Level.PROBLEM, "quorum", "all", seen=seen, advice=advice)
+    elif len(voters) == 1:
+        yield Finding(
+            Level.WARNING,
+            "quorum",
+            "all",
+            seen="a single voter: all data is lost if its disk fails",
+            advice="add two more members",
+        )
+    elif spare_count == 0:
+        advice = "restart or replace the missing voters: docs/membership.md#replacing-nodes"
+        advice = advice if len(heard) < len(voters) else "add a third voter: a cluster of two tolerates no failure"
+        yield Finding(Level.WARNING, "quorum", "all", seen=f"{seen}, tolerates no failure", advice=advice)
+    else:
+        yield Finding(
+            Level.OK, "quorum", "all", seen=f"{seen}, tolerates {spare_count} {'failure' if spare_count == 1 else 'failures'}"
+        )
+    if len(voters) > 2 and len(voters) % 2 == 0:
+        advice = "add or remove one voter: an even number tolerates no more failures than one voter less"
+        yield Finding(Level.WARNING, "voters", "all", seen=f"the number of voters is even: {len(voters)}", advice=advice)
+
+
+def _members(view: ClusterView) -> Iterator[Finding]:
+    hosts = {member.node_id: _is_loopback(member.raft_address) for member in view.members}
+    if any(hosts.values()) and not all(hosts.values()):
+        for member in view.members:
+            if hosts[member.node_id]:
+                seen = f"its Raft address {member.raft_address} is only reachable on its own machine"
+                advice = "restart it with --raddr-adv and --haddr-adv set to addresses that the other members can reach"
+                yield Finding(Level.PROBLEM, "address", member.node_id, seen=seen, advice=advice)
+    elif len(view.members) > 1 and all(hosts.values()):
+        seen = "all members run on this machine: fine for a trial, but its failure stops the cluster"
+        yield Finding(Level.OK, "address", "all", seen=seen)
+
+
+def _alarms(there: Sequence[Look]) -> Iterator[Finding]:
+    told: dict[tuple[str, str], Any] = {}
+    for look in there:
+        for alarm in look.status.get("alarms") or ():
+            told.setdefault((alarm["kind"], ", ".join(alarm["members"])), alarm)
+    for (kind, members), alarm in told.items():
+        advice = f"{alarm['advice']} (docs/errors.md#{kind})"
+        yield Finding(Level.PROBLEM, "alarm", members, seen=f"{kind}: {alarm['detail']}", advice=advice)
+
+
+def _users(there: Sequence[Look]) -> Iterator[Finding]:
+    """Compare the users, or without an admin's login the user files. The alarm `users_missing` reports members without one."""
+    logins = {look.name: look.logins for look in there if look.logins is not None}
+    if len(logins) == sum(bool(look.status.get("users_hash")) for look in there):
+        different = []
+        for name in sorted({name for users in logins.values() for name in users}):
+            if difference := _difference({node: users.get(name, _NO_LOGIN) for node, users in logins.items()}):
+                different.append(f"{name} ({difference})")
+        if different:
+            seen = f"users that are not the same on all nodes: {', '.join(different)}"
+            advice = (
+                "copy the same user file to all nodes; or move its users into the cluster with `hraft users import FILE`, except "
+                "for one admin: docs/security.md#the-user-file"
+            )
+            yield Finding(Level.WARNING, "users", "all", seen=seen, advice=advice)
+        return
+    hashes = {look.name: look.status["users_hash"] for look in there if look.status.get("users_hash")}
+    if len(set(hashes.values())) > 1:
+        told = ", ".join(f"{name} {users_hash}" for name, users_hash in hashes.items())
+        advice = "copy the same user file to all nodes, or removed users keep their access to some: docs/security.md#users"
+        yield Finding(
+            Level.WARNING, "users", "all", seen=f"the users of the nodes differ, by their hashes: {told}", advice=advice
+        )
+
+
+_NO_LOGIN: Final = Login("", False, 0)
+
+
+def _difference(by_node: dict[str, Login]) -> str:
+    """Return where a user differs from most nodes; empty if it is the same on all."""
+    groups: dict[str, list[str]] = {}
+    for node, login in sorted(by_node.items()):
+        groups.setdefault(login.hash, []).append(node)
+    if len(groups) == 1:
+        return ""
+    most, *others = sorted(groups.values(), key=len, reverse=True)
+    files = sorted(node for node, login in by_node.items() if login.is_in_file)
+    if others == [files]:
+        return f"in the file of {' and '.join(files)}"
+
+    def tokens(nodes: list[str]) -> str:
+        login = by_node[nodes[0]]
+        return "missing" if login == _NO_LOGIN else f"{login.tokens_count} token{'' if login.tokens_count == 1 else 's'}"
+
+    usual, other, names = by_node[most[0]], by_node[others[0][0]], " and ".join(others[0])
+    if len(others) > 1 or len(others[0]) == len(most) or usual == _NO_LOGIN:
+        return "; ".join(f"{tokens(nodes)} on {' and '.join(nodes)}" for nodes in groups.values())
+    if other == _NO_LOGIN:
+        return f"missing on {names}"
+    if other.tokens_count == usual.tokens_count:
+        return f"differs on {names}"
+    return f"differs on {names}, where it has {tokens(others[0])} instead of {usual.tokens_count}"
+
+
+def _versions(there: Sequence[Look]) -> Iterator[Finding]:
+    versions = sorted({look.status["version"] for look in there})
+    if len(versions) > 1:
+        told = ", ".join(f"{look.name} {look.status['version']}" for look in there)
+        advice = "finish the upgrade: docs/operating.md#upgrading"
+        yield Finding(Level.WARNING, "version", "all", seen=f"versions differ: {told}", advice=advice)
+    else:
+        yield Finding(Level.OK, "version", "all", seen=f"hraft {versions[0]}")
+
+
+def _is_loopback(text: str) -> bool:
+    try:
+        address: Address = parse_address(text)
+    except BadAddress:
+        return False
+    return is_loopback(address)

@@ -1,0 +1,99 @@
+"""The options and the output of `hraft doctor`."""
+
+from __future__ import annotations
+
+import sys
+import time
+from dataclasses import replace
+from typing import Any
+
+import click
+
+from hraft.cli.operating.doctor.cluster import findings_of_cluster
+from hraft.cli.operating.doctor.directory import findings_of_directory
+from hraft.cli.operating.doctor.findings import Finding, Level, fields_of, worst
+from hraft.cli.operating.doctor.looks import look_at_all
+from hraft.cli.operating.doctor.machines import findings_of_machines
+from hraft.cli.operating.doctor.report import report_of, save_report
+from hraft.cli.printing import shown
+from hraft.cli.reactor import run_in_reactor
+from hraft.cli.session import Session, pass_session
+from hraft.client.client import Client
+from hraft.errors import HraftError
+from hraft.operating_system import require_posix
+
+_WORDS = {Level.OK: "ok", Level.WARNING: "warning", Level.PROBLEM: "PROBLEM"}
+
+
+@click.command()
+@click.option("--dir", "directories", multiple=True, metavar="DIR", help="Check this data directory instead of a cluster.")
+@click.option("--quiet", "-q", is_flag=True, help="Print only warnings and problems.")
+@click.option(
+    "--ignore",
+    "ignored",
+    multiple=True,
+    metavar="CHECK",
+    help="Accept the warnings and problems of this check, such as encryption; may be repeated.",
+)
+@click.option(
+    "--save",
+    "saved",
+    metavar="FILE",
+    help="Also write the results and the status of each node to FILE, for a colleague. It contains no keys, values or secrets.",
+)
+@pass_session
+def doctor(session: Session, directories: tuple[str, ...], quiet: bool, ignored: tuple[str, ...], saved: str | None) -> None:
+    """Check all members of a running cluster, or data directories, and print a solution for each problem.
+
+    Changes nothing. Exit code 0: no problems; 1: warnings; 2: problems, or an invalid command line.
+    """
+    nodes: dict[str, dict[str, Any]] = {}
+    if directories:
+        try:
+            require_posix("a data directory")
+        except HraftError as error:
+            session.fail(error)
+        findings = [finding for directory in directories for finding in findings_of_directory(directory, time.time)]
+    else:
+        findings, nodes = session.run(lambda client: _of_cluster(client, session, saved is not None), run_in_reactor)
+    findings = [_accepted(finding) if finding.check in ignored else finding for finding in findings]
+    for finding in findings:
+        if finding.level > Level.OK or not quiet:
+            _say(session, finding)
+    if saved is not None:
+        try:
+            save_report(saved, findings, nodes)
+        except OSError as error:
+            session.fail(error)
+    if not session.printing.is_json:
+        session.printing.line(_sum(findings))
+    sys.exit(worst(findings))
+
+
+async def _of_cluster(client: Client, session: Session, is_saved: bool) -> tuple[list[Finding], dict[str, dict[str, Any]]]:
+    looks = await look_at_all(client, session.caller, session.endpoints, time.time)
+    findings = [*findings_of_cluster(looks), *findings_of_machines(looks, session.credentials is not None, time.time)]
+    return findings, await report_of(client, looks) if is_saved else {}
+
+
+def _accepted(finding: Finding) -> Finding:
+    return finding if finding.level is Level.OK else replace(finding, level=Level.OK, seen=f"{finding.seen} (ignored)", advice="")
+
+
+def _say(session: Session, finding: Finding) -> None:
+    if session.printing.is_json:
+        session.printing.document(fields_of(finding))
+        return
+    # The text comes from other nodes, so escape terminal control characters.
+    session.printing.line(f"{_WORDS[finding.level]:8} {finding.check}, {shown(f'{finding.subject}: {finding.seen}'.encode())}")
+    if finding.advice:
+        session.printing.line(f"{'':8} -> {shown(finding.advice.encode())}")
+
+
+def _sum(findings: list[Finding]) -> str:
+    counts = [sum(finding.level is level for finding in findings) for level in (Level.PROBLEM, Level.WARNING)]
+    if not any(counts):
+        return f"no problems found in {len(findings)} checks"
+    words = zip(counts, ("problem", "warning"), strict=True)
+    named = [f"{count} {word}{'' if count == 1 else 's'}" for count, word in words if count]
+    return f"{' and '.join(named)} in {len(findings)} checks"

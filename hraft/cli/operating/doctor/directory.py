@@ -1,0 +1,175 @@
+"""The checks of a data directory."""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import Final
+
+from hraft.cli.backup.data_directory import Contents, held, read_contents, verdicts_of
+from hraft.cli.operating.doctor.findings import Finding, Level
+from hraft.cli.operating.doctor.machines import LOW_DISK_BYTES
+from hraft.cli.printing import mebibytes
+from hraft.errors import DirectoryUnusable, HraftError, in_words
+from hraft.limits import DISK_RESERVE_BYTES, SNAPSHOT_ENTRIES_COUNT
+
+#
+# While a node uses the directory, the contents of its files are not checked, because they change.
+
+
+_DAY_SECONDS: Final = 24 * 3600
+#: Types of file systems -> why they are unsuitable for a log.
+_FORGETFUL: Final = dict.fromkeys(("tmpfs", "ramfs", "devtmpfs"), "it is stored in memory and lost when the machine stops")
+_REMOTE: Final = dict.fromkeys(
+    ("nfs", "nfs4", "cifs", "smb3", "fuse.sshfs", "9p", "ceph", "fuse.glusterfs"),
+    "it is a network file system: fsync is slow, and may not be reliable",
+)
+_LAYERED: Final = dict.fromkeys(("overlay", "aufs"), "it is the writable layer of a container and is deleted with it")
+_UNFIT: Final = {**_FORGETFUL, **_REMOTE, **_LAYERED}
+
+
+def findings_of_directory(directory: str, wall: Callable[[], float], mounts: str = "/proc/self/mounts") -> list[Finding]:
+    """Return the results of all checks. `wall` returns the wall clock time; `mounts` is the system's table of file systems."""
+    path = os.path.abspath(os.path.expanduser(directory))
+    if not os.path.isdir(path):
+        return [Finding(Level.PROBLEM, "directory", path, seen="not a directory", advice="pass the data directory of a node")]
+    try:
+        return [*_rights(path), *_file_system(path, mounts), *_room(path), *_contents(path, wall)]
+    except OSError as error:
+        return [
+            Finding(Level.PROBLEM, "directory", path, seen=in_words(error), advice="run this command as the user of the node")
+        ]
+
+
+def _rights(path: str) -> Iterator[Finding]:
+    found = os.stat(path)
+    mode = stat.S_IMODE(found.st_mode)
+    lock = f"{path}/lock"
+    node_user_id = os.stat(lock).st_uid if os.path.exists(lock) else found.st_uid
+    if os.geteuid() not in (0, node_user_id):
+        advice = "run this command as the user of the node"
+        yield Finding(Level.WARNING, "rights", path, seen="it belongs to another user", advice=advice)
+    elif found.st_uid != node_user_id:
+        yield _rights_of_volume(path, mode)
+    elif mode & 0o077:
+        seen = f"other users can access it (mode {mode:04o}), and it contains all keys and values"
+        yield Finding(Level.WARNING, "rights", path, seen=seen, advice=f"chmod 700 {path}")
+    else:
+        yield Finding(Level.OK, "rights", path, seen="only its owner can access it")
+
+
+def _rights_of_volume(path: str, mode: int) -> Finding:
+    """Check a directory that the node uses but does not own, such as a volume with the fsGroup of Kubernetes.
+
+    The node may not change its mode, and mode 700 would lock the node out. So the files in it must protect the data.
+    """
+    if mode & stat.S_IWOTH:
+        seen = f"all users can replace the files in it (mode {mode:04o})"
+        advice = f"as its owner, give it to the group of the node, and run chmod g+rwx,o-rwx {path}"
+        return Finding(Level.WARNING, "rights", path, seen=seen, advice=advice)
+    readable = []
+    for entry in os.scandir(path):
+        with suppress(FileNotFoundError):  # A running node deletes files.
+            if entry.stat().st_mode & stat.S_IRWXO:
+                readable.append(entry.path)
+    if readable and mode & stat.S_IXOTH:
+        seen = "all users can access files in it, and it contains all keys and values"
+        return Finding(Level.WARNING, "rights", path, seen=seen, advice=f"chmod o-rwx {' '.join(sorted(readable))}")
+    return Finding(Level.OK, "rights", path, seen="only the node, its group and the owner of the directory can access its files")
+
+
+def _file_system(path: str, mounts: str) -> Iterator[Finding]:
+    kind = _kind_of_file_system(path, mounts)
+    if kind in _UNFIT:
+        advice = "store the data on a local disk"
+        yield Finding(Level.WARNING, "file system", path, seen=f"{kind}: {_UNFIT[kind]}", advice=advice)
+    elif kind:
+        yield Finding(Level.OK, "file system", path, seen=kind)
+
+
+def _kind_of_file_system(path: str, mounts: str) -> str:
+    """Return the type of the file system; empty if the system has no such table."""
+    real = os.path.realpath(path)
+    best, kind = "", ""
+    try:
+        with open(mounts, encoding="utf-8", errors="replace") as table:
+            for line in table:
+                fields = line.split(" ")
+                if len(fields) < 3:
+                    continue
+                point = fields[1].replace("\\040", " ").rstrip("/")
+                # A later mount hides an earlier one at the same path.
+                if (real == point or real.startswith(f"{point}/")) and len(point) >= len(best):
+                    best, kind = point, fields[2]
+    except OSError:
+        return ""
+    return kind
+
+
+def _room(path: str) -> Iterator[Finding]:
+    disk = os.statvfs(path)
+    free_bytes = disk.f_bavail * disk.f_frsize
+    seen, advice = f"{mebibytes(free_bytes)} free", "free disk space: docs/errors.md#disk_full"
+    if free_bytes <= DISK_RESERVE_BYTES:
+        seen += f", writes are rejected below {mebibytes(DISK_RESERVE_BYTES)}"
+        yield Finding(Level.PROBLEM, "room", path, seen=seen, advice=advice)
+    elif free_bytes < LOW_DISK_BYTES:
+        yield Finding(Level.WARNING, "room", path, seen=seen, advice=advice)
+    else:
+        yield Finding(Level.OK, "room", path, seen=seen)
+    if disk.f_files and not disk.f_favail:
+        yield Finding(Level.PROBLEM, "room", path, seen="cannot create files: no free inodes", advice="delete files on this disk")
+
+
+def _contents(path: str, wall: Callable[[], float]) -> Iterator[Finding]:
+    try:
+        with held(path):
+            contents = read_contents(path)
+    except DirectoryUnusable as error:
+        if "in use" in str(error):
+            yield Finding(Level.OK, "lock", path, seen="in use by a running node, so its contents were not checked")
+            return
+        yield Finding(
+            Level.PROBLEM, "contents", path, seen=str(error), advice="pass the data directory of a node, or replace this node"
+        )
+        return
+    except HraftError as error:
+        yield Finding(Level.PROBLEM, "contents", path, seen=str(error), advice=f"run hraft log verify {path}")
+        return
+    yield Finding(Level.OK, "lock", path, seen="not in use by a node")
+    verdicts = verdicts_of(contents)
+    for verdict in verdicts:
+        yield Finding(
+            Level.PROBLEM if verdict.is_damage else Level.WARNING, "contents", path, seen=verdict.problem, advice=verdict.advice
+        )
+    if not any(verdict.is_damage for verdict in verdicts):
+        yield Finding(Level.OK, "contents", path, seen=_in_short(contents))
+    yield from _snapshot(path, contents, wall)
+
+
+def _in_short(contents: Contents) -> str:
+    size_bytes = sum(segment.size_bytes for segment in contents.segments)
+    whose = f"node {contents.identity.node_id} of cluster {contents.identity.cluster_id}"
+    count = len(contents.segments)
+    log = f"{len(contents.log.entries)} entries in {count} segment{'' if count == 1 else 's'}, {mebibytes(size_bytes)}"
+    return f"valid, {whose}: {log}"
+
+
+def _snapshot(path: str, contents: Contents, wall: Callable[[], float]) -> Iterator[Finding]:
+    newest = contents.newest
+    after_count = len(contents.entries_after(newest)) if newest is not None else len(contents.log.entries)
+    seen = f"{after_count} entries since the last snapshot"
+    if newest is None:
+        seen = f"no snapshot yet, {after_count} entries"
+    else:
+        name = next(each.name for each in contents.snapshots if each.snapshot == newest)
+        age_seconds = max(0.0, wall() - os.stat(f"{path}/snapshots/{name}").st_mtime)
+        days = age_seconds / _DAY_SECONDS
+        seen += f", which is {f'{days:.0f} days' if days >= 2 else f'{age_seconds / 3600:.0f} hours'} old"
+    if after_count > 2 * SNAPSHOT_ENTRIES_COUNT:
+        advice = "check the log of the node for the reason; until the next snapshot, every start reads all these entries"
+        yield Finding(Level.WARNING, "snapshot", path, seen=seen, advice=advice)
+    else:
+        yield Finding(Level.OK, "snapshot", path, seen=seen)

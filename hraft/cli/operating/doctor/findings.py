@@ -1,0 +1,38 @@
+"""`Finding`: the result of one check."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import KW_ONLY, dataclass
+from enum import IntEnum
+
+
+class Level(IntEnum):
+    """The severity of a finding. The highest one is the exit code of the command."""
+
+    OK = 0
+    #: It works, but will fail in a situation that is likely.
+    WARNING = 1
+    #: Something does not work, or data may be lost soon.
+    PROBLEM = 2
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """The result of one check. `subject` is the node or the place; `advice` is empty if there is nothing to do."""
+
+    level: Level
+    check: str
+    subject: str
+    _: KW_ONLY
+    seen: str
+    advice: str = ""
+
+
+def worst(findings: Iterable[Finding]) -> Level:
+    return max((finding.level for finding in findings), default=Level.OK)
+
+
+def fields_of(finding: Finding) -> dict[str, str]:
+    fields = {"check": finding.check, "subject": finding.subject, "seen": finding.seen, "advice": finding.advice}
+    return {"level": finding.level.name.lower(), **fields}

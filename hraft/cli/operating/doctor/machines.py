@@ -1,0 +1,166 @@
+"""The checks of each node's machine: its disk, limits, clock and certificates."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterator, Sequence
+from datetime import datetime, timezone
+from typing import Final
+from urllib.parse import urlsplit
+
+from hraft.cli.operating.doctor.findings import Finding, Level
+from hraft.cli.operating.doctor.looks import Look
+from hraft.cli.printing import mebibytes
+from hraft.errors import BadAddress
+from hraft.limits import DISK_RESERVE_BYTES, FILES_COUNT, LEASES_COUNT
+from hraft.net.addresses import is_loopback, parse_address
+from hraft.net.tls import CERTIFICATE_WARNING_SECONDS, renewal_advice
+
+#: About ten times the space that the log needs between two snapshots, so that there is time to react.
+LOW_DISK_BYTES: Final = 10 * DISK_RESERVE_BYTES
+CLOCK_SECONDS: Final = 3.0
+_OPEN_SHARE: Final = 0.8
+#: The share of the quota, and of the leases, from which an alert fires, too.
+_QUOTA_SHARE: Final = 0.8
+_LABEL = re.compile(r'(\w+)=("(?:[^"\\]|\\.)*")')
+#: The uses of a node's certificates: in the metrics, and in findings.
+_CERTIFICATE_USES: Final = {"HTTPS": "HTTPS", "peers": "connections between nodes"}
+
+
+def findings_of_machines(looks: Sequence[Look], has_login: bool, wall: Callable[[], float]) -> list[Finding]:
+    """Check disks, open files, clocks, certificates and access. `wall` returns the wall clock time.
+
+    With `has_login`, requests contain credentials, so that a response does not show whether authentication is required.
+    """
+    found: list[Finding] = []
+    for look in looks:
+        if look.status:
+            for part in (_disk(look), _quota(look), _leases(look), _open_files(look), _clock(look), _certificates(look, wall())):
+                found += part
+    return [*found, *_way(looks, has_login)]
+
+
+def _disk(look: Look) -> Iterator[Finding]:
+    free_bytes = look.metrics.get("hraft_disk_free_bytes")
+    if free_bytes is None:
+        return
+    reserve_bytes = look.metrics.get("hraft_disk_reserve_bytes", DISK_RESERVE_BYTES)
+    seen = f"{mebibytes(free_bytes)} free disk space"
+    advice = "free disk space: docs/errors.md#disk_full"
+    if free_bytes <= reserve_bytes:
+        seen += f", writes are rejected below {mebibytes(reserve_bytes)}"
+        yield Finding(Level.PROBLEM, "disk", look.name, seen=seen, advice=advice)
+    elif free_bytes < LOW_DISK_BYTES:
+        yield Finding(Level.WARNING, "disk", look.name, seen=seen, advice=advice)
+    else:
+        yield Finding(Level.OK, "disk", look.name, seen=seen)
+    errors_count = look.metrics.get("hraft_disk_errors_total", 0)
+    if errors_count:
+        seen = f"{errors_count:.0f} disk errors since the node was started"
+        yield Finding(Level.WARNING, "disk", look.name, seen=seen, advice="see docs/errors.md#hraftdiskerrors")
+
+
+def _quota(look: Look) -> Iterator[Finding]:
+    size_bytes, quota_bytes = look.metrics.get("hraft_store_size_bytes"), look.metrics.get("hraft_store_quota_bytes")
+    if size_bytes is None or not quota_bytes:
+        return
+    percent = 100 * size_bytes // quota_bytes
+    seen = f"the store uses {mebibytes(size_bytes)} of its quota of {mebibytes(quota_bytes)} ({percent:.0f} %)"
+    if size_bytes < _QUOTA_SHARE * quota_bytes:
+        yield Finding(Level.OK, "quota", look.name, seen=seen)
+    else:
+        level = Level.WARNING if size_bytes < quota_bytes else Level.PROBLEM
+        advice = "find the largest prefixes with `hraft du` and delete keys, or raise the quota: docs/errors.md#quota_exceeded"
+        yield Finding(level, "quota", look.name, seen=seen, advice=advice)
+
+
+def _leases(look: Look) -> Iterator[Finding]:
+    count = look.metrics.get("hraft_store_granted_leases", 0)
+    if count >= _QUOTA_SHARE * LEASES_COUNT:
+        seen = f"{count:.0f} of {LEASES_COUNT} leases are in use, and each lock needs one"
+        yield Finding(Level.WARNING, "leases", look.name, seen=seen, advice="revoke leases: docs/errors.md#hraftleasesrunout")
+
+
+def _open_files(look: Look) -> Iterator[Finding]:
+    most, opened = look.metrics.get("process_max_fds"), look.metrics.get("process_open_fds", 0)
+    if most is None:
+        return
+    seen = f"{opened:.0f} of {most:.0f} file descriptors in use"
+    if most < FILES_COUNT or opened > _OPEN_SHARE * most:
+        advice = f"raise the limit (LimitNOFILE= in the unit, ulimit -n) to {FILES_COUNT} or more: docs/operating.md#open-files"
+        yield Finding(Level.WARNING, "open files", look.name, seen=seen, advice=advice)
+    else:
+        yield Finding(Level.OK, "open files", look.name, seen=seen)
+
+
+def _clock(look: Look) -> Iterator[Finding]:
+    """Check the wall clock. Raft does not depend on it, but certificates and the times in logs do."""
+    ahead_seconds = look.clock_ahead_seconds
+    if ahead_seconds is None:
+        return
+    if abs(ahead_seconds) > CLOCK_SECONDS:
+        seen = (
+            f"its clock is {abs(ahead_seconds):.0f} s {'ahead of' if ahead_seconds > 0 else 'behind'} the clock of this machine"
+        )
+        advice = "synchronize both clocks with NTP: certificates and log times depend on them, although Raft does not"
+        yield Finding(Level.WARNING, "clock", look.name, seen=seen, advice=advice)
+    else:
+        yield Finding(Level.OK, "clock", look.name, seen="differs from this machine by at most a few seconds")
+    jumps_count = look.metrics.get("hraft_clock_jumps_total", 0)
+    if jumps_count:
+        seen = f"its clock has jumped {jumps_count:.0f} times since the node was started"
+        yield Finding(Level.WARNING, "clock", look.name, seen=seen, advice="see docs/errors.md#hraftclockjumped")
+
+
+def _certificates(look: Look, now: float) -> Iterator[Finding]:
+    details = {labels["use"]: labels for labels in _labels(look, "hraft_certificate_info")}
+    for label, use in _CERTIFICATE_USES.items():
+        expires_at = look.metrics.get(f'hraft_certificate_expires_timestamp_seconds{{use="{label}"}}')
+        if expires_at is None:
+            continue
+        found = details.get(label, {})  # Nodes up to 0.3 report only the time.
+        if error := found.get("error"):
+            seen = f"it cannot use its certificate files for {use}: {error}"
+            advice = "correct the files; until then, the node uses the old certificates, and does not start again"
+            yield Finding(Level.PROBLEM, "certificate", look.name, seen=seen, advice=advice)
+        first = found.get("expires_first", "its certificate")
+        until = f"{datetime.fromtimestamp(expires_at, timezone.utc):%Y-%m-%d %H:%M} UTC"
+        if expires_at <= now:
+            seen = f"for {use}, {first} expired at {until}: new connections fail"
+            yield Finding(Level.PROBLEM, "certificate", look.name, seen=seen, advice=renewal_advice(first))
+        elif expires_at - now <= CERTIFICATE_WARNING_SECONDS:
+            seen = f"for {use}, {first} expires at {until}"
+            yield Finding(Level.WARNING, "certificate", look.name, seen=seen, advice=renewal_advice(first))
+        else:
+            yield Finding(Level.OK, "certificate", look.name, seen=f"its certificate for {use} is valid until {until}")
+
+
+def _labels(look: Look, metric: str) -> Iterator[dict[str, str]]:
+    """Return the labels of each sample of a metric. Their escapes are a subset of those of JSON."""
+    for sample in look.metrics:
+        if sample.startswith(f"{metric}{{"):
+            yield {name: json.loads(value, strict=False) for name, value in _LABEL.findall(sample)}
+
+
+def _way(looks: Sequence[Look], has_login: bool) -> Iterator[Finding]:
+    for look in looks:
+        parts = urlsplit(look.url)
+        if not look.status or _is_here(parts.netloc):
+            continue
+        if parts.scheme != "https":
+            seen = f"{look.url}: HTTP traffic is not encrypted: it can be read and modified on the network"
+            yield Finding(
+                Level.WARNING, "encryption", look.name, seen=seen, advice="enable TLS with --cert and --key: docs/security.md"
+            )
+        # Nodes before 0.2 do not report whether they have users.
+        if not look.status.get("auth", has_login):
+            advice = "enable authentication with --auth: docs/security.md"
+            yield Finding(Level.WARNING, "users", look.name, seen=f"{look.url} requires no authentication", advice=advice)
+
+
+def _is_here(place: str) -> bool:
+    try:
+        return is_loopback(parse_address(place))
+    except BadAddress:
+        return False

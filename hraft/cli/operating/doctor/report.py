@@ -1,0 +1,52 @@
+"""The file with all findings and responses that a user can send to others."""
+
+from __future__ import annotations
+
+import json
+import os
+import platform
+import sys
+from collections.abc import Sequence
+from datetime import datetime, timezone
+from typing import Any, Final
+
+from hraft import __version__
+from hraft.cli.operating.doctor.findings import Finding, fields_of
+from hraft.cli.operating.doctor.looks import Look
+from hraft.client.client import Client
+from hraft.client.errors import ClientError
+
+#: What each node tells about itself. None of it contains keys, values or secrets.
+_REPORTED: Final = ("/v1/status", "/v1/cluster", "/readyz?verbose", "/livez?verbose", "/metrics")
+
+
+async def report_of(client: Client, looks: Sequence[Look]) -> dict[str, dict[str, Any]]:
+    """Return the responses of all nodes that respond, by node and path."""
+    report: dict[str, dict[str, Any]] = {}
+    for look in looks:  # Python 3.10 has no `await` in nested comprehensions.
+        if look.is_shared:
+            report[look.name] = {"/v1/status": look.status}
+        elif look.status:
+            report[look.name] = {path: await _response(client, look.url, path) for path in _REPORTED}
+    return report
+
+
+async def _response(client: Client, url: str, path: str) -> Any:
+    try:
+        body = (await client.ask("GET", path, endpoint=url)).body
+    except ClientError as error:
+        return {"error": str(error)}
+    return json.loads(body) if path.startswith("/v1/") else body.decode("utf-8", "replace").splitlines()
+
+
+def save_report(path: str, findings: Sequence[Finding], nodes: dict[str, dict[str, Any]]) -> None:
+    """Write a report that only its owner can read. An existing file is replaced."""
+    document = {
+        "saved_at": datetime.now(timezone.utc).isoformat(timespec="seconds"),
+        "command": {"hraft": __version__, "python": sys.version, "system": platform.platform()},
+        "findings": [fields_of(finding) for finding in findings],
+        "nodes": nodes,
+    }
+    with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w", encoding="utf-8") as file:
+        json.dump(document, file, indent=1)
+        file.write("\n")

@@ -1,0 +1,411 @@
+"""`TwistedDriver`: the I/O of `TwistedClient`, with treq."""
+
+from __future__ import annotations
+
+import random
+import threading
+import time
+from collections.abc import Callable, Mapping
+from typing import Any, TypeVar
+from weakref import WeakSet
+
+from hyperlink import URL
+from treq.client import HTTPClient
+from twisted.internet import error as network
+from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.internet.interfaces import IConsumer, IPushProducer, IReactorTime, IStreamClientEndpoint
+from twisted.internet.protocol import Protocol, connectionDone
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+from twisted.python.threadable import isInIOThread
+from twisted.web import client as web
+from twisted.web._newclient import ParseError
+from twisted.web.http import PotentialDataLoss
+from twisted.web.http_headers import Headers
+from twisted.web.iweb import IAgentEndpointFactory, IBodyProducer, IResponse
+from zope.interface import implementer
+
+from hraft.client.drivers.disk import RealDisk
+from hraft.client.drivers.interface import (
+    CLOSED_BY_NODE,
+    CONNECT_TIMEOUT,
+    CONNECT_TIMEOUT_SECONDS,
+    IDLE_SECONDS,
+    INCOMPLETE,
+    NOT_HTTP,
+    UNKNOWN_HOST,
+    BackgroundTask,
+    Disk,
+    NoResponse,
+    NotSent,
+    ResponseLost,
+    ResponseStream,
+    in_asyncio_task,
+    monotonic_seconds,
+    response_timeout,
+)
+from hraft.client.drivers.tls import LABELS, TlsFiles
+from hraft.errors import HandshakeFailed
+from hraft.net.certificates import CertificateFiles
+from hraft.net.sockets import host_endpoint
+from hraft.net.tls import LiveCertificates, explain_error, is_refusal
+from hraft.net.tls_connection import SecuredEndpoint
+
+T = TypeVar("T")
+
+_log = Logger()
+#: Idle connections that are kept. With more concurrent calls than this, most of them open a new one.
+_CONNECTIONS_COUNT = 256
+#: A response with this much unread data stops reading from its node.
+_UNREAD_BYTES = 1024 * 1024
+
+
+def pooled_http_client(reactor: Any, files: TlsFiles) -> tuple[HTTPClient, web.HTTPConnectionPool]:
+    """Return an HTTP client that keeps its connections, and the pool of these. Raises CertificateUnusable."""
+    pool = web.HTTPConnectionPool(reactor, persistent=True)
+    # Twisted would retry a DELETE by itself if a persistent connection breaks, although it may have been executed.
+    pool.retryAutomatically = False
+    pool.maxPersistentPerHost = _CONNECTIONS_COUNT
+    pool.cachedConnectionTimeout = round(IDLE_SECONDS)
+    endpoint_factory = EndpointFactory(reactor, CertificateFiles(files.cert, files.key, files.cacert, LABELS))
+    return HTTPClient(web.Agent.usingEndpointFactory(reactor, endpoint_factory, pool), data_to_body_producer=_Body), pool
+
+
+@implementer(IAgentEndpointFactory)
+class EndpointFactory:
+    """Creates the TCP or TLS endpoints for the nodes' URLs.
+
+    It reads the certificate files and follows their renewal. Without `cacert`, the system's authorities are used. Raises
+    CertificateUnusable.
+    """
+
+    def __init__(self, reactor: Any, files: CertificateFiles) -> None:
+        self._reactor = reactor
+        self._certificates = LiveCertificates("client", files, reactor)
+        if files.is_there:
+            self._certificates.open()
+
+    def endpointForURI(self, uri: web.URI) -> IStreamClientEndpoint:
+        """Return the endpoint for a URI. Only the scheme, host and port are used."""
+        host = uri.host.decode("ascii").strip("[]")
+        endpoint = host_endpoint(self._reactor, host, uri.port, CONNECT_TIMEOUT_SECONDS)
+        if uri.scheme != b"https":
+            return endpoint
+        return SecuredEndpoint(endpoint, self._certificates.client_context, host, self._reactor)
+
+    def endpoint(self, url: str) -> IStreamClientEndpoint:
+        """Return the endpoint for a URL."""
+        return self.endpointForURI(web.URI.fromBytes(url.encode("ascii")))
+
+
+class TwistedDriver:
+    """The I/O of the client with a reactor and treq. `seconds` and `chance` replace the clock and the random source in tests."""
+
+    is_blocking = False
+    disk: Disk = RealDisk()
+    wall_seconds = staticmethod(time.time)
+
+    def __init__(
+        self,
+        reactor: Any,
+        http_client: HTTPClient,
+        pool: web.HTTPConnectionPool | None = None,
+        *,
+        seconds: Callable[[], float] = monotonic_seconds,
+        chance: Callable[[], float] | None = None,
+    ) -> None:
+        self._reactor = reactor
+        self._http_client = http_client
+        self._pool = pool
+        self._tasks: set[Deferred[None]] = set()
+        self._requests: set[Deferred[Any]] = set()
+        self._streams: WeakSet[_ResponseStream] = WeakSet()
+        # The clock of a reactor is the wall clock, unless the program has changed that.
+        self.seconds = seconds
+        self.random = chance or random.Random().random
+
+    def latch(self) -> _Latch:
+        return _Latch(self._reactor)
+
+    def start(self, task: BackgroundTask) -> None:
+        running = Deferred.fromCoroutine(task())
+        self._tasks.add(running)
+
+        def finished(result: object) -> None:
+            self._tasks.discard(running)
+            if isinstance(result, Failure) and not result.check(CancelledError):
+                _log.failure("unexpected error in a background task of the client", result)
+
+        running.addBoth(finished)
+
+    async def in_thread(self, work: Callable[[], T]) -> T:
+        if not getattr(self._reactor, "running", False):  # It would not deliver the result.
+            return work()
+        done: Deferred[T] = Deferred()
+
+        def run() -> None:
+            try:
+                self._reactor.callFromThread(done.callback, work())
+            except Exception:
+                self._reactor.callFromThread(done.errback, Failure())
+
+        # The pool of the reactor may be busy with the work of the program, and drops work during the shutdown.
+        threading.Thread(target=run, name="hraft-client").start()
+        result: T = await _result_of(done)
+        return result
+
+    async def let_others_run(self) -> None:
+        await _result_of(deferLater(self._reactor, 0))
+
+    async def send(
+        self, method: str, url: str, headers: Mapping[str, str], body: bytes | None, timeout_seconds: float
+    ) -> ResponseStream:
+        runs_here = self._reactor.running and isInIOThread() if hasattr(self._reactor, "running") else True
+        if in_asyncio_task() and not runs_here:
+            raise RuntimeError("TwistedClient needs a reactor that runs in this thread, which runs asyncio: use AsyncioClient")
+        requested = self._http_client.request(
+            method,
+            _Url.from_text(url),
+            headers=Headers({name: [value] for name, value in headers.items()}),
+            data=body,
+            allow_redirects=False,
+            unbuffered=True,
+            reactor=self._reactor,
+        )
+        self._requests.add(requested)
+        try:
+            response = await with_timeout(self._reactor, timeout_seconds, requested)
+        except CancelledError:
+            raise
+        except TimedOut as error:
+            kind = _kind_of(error.__cause__)
+            reason = CONNECT_TIMEOUT if kind is NotSent else response_timeout(timeout_seconds)
+            raise kind(reason, has_timed_out=True) from error
+        except network.TimeoutError as error:
+            raise NotSent(CONNECT_TIMEOUT, has_timed_out=True) from error
+        except Exception as error:
+            raise _kind_of(error)(_describe(error)) from error
+        finally:
+            self._requests.discard(requested)
+        stream = _ResponseStream(self._reactor, response)
+        self._streams.add(stream)
+        return stream
+
+    def close_idle_connections(self) -> None:
+        if self._pool is not None:
+            self._pool.closeCachedConnections()
+
+    async def close(self) -> None:
+        for task in tuple(self._tasks):
+            task.cancel()
+        for requested in tuple(self._requests):
+            requested.cancel()
+        for stream in tuple(self._streams):
+            stream.close()
+        if self._pool is not None:
+            await _result_of(self._pool.closeCachedConnections())
+            await _result_of(deferLater(self._reactor, 0))  # Aborted connections end in the next iteration of the reactor.
+
+
+class _Url(URL):
+    """A URL that treq sends unchanged. It would convert others with `to_uri`, which fails for IPv6 addresses."""
+
+    def to_uri(self) -> URL:
+        return self
+
+
+@implementer(IBodyProducer)
+class _Body:
+    """The body of a request, which is sent together with the headers. That of treq follows in a later turn of the reactor."""
+
+    def __init__(self, data: bytes) -> None:
+        self._data = data
+        self.length = len(data)
+
+    def startProducing(self, consumer: IConsumer) -> Deferred[None]:
+        consumer.write(self._data)
+        return succeed(None)
+
+    def stopProducing(self) -> None:
+        """Do nothing: everything is written."""
+
+    pauseProducing = resumeProducing = stopProducing
+
+
+# --- responses --------------------------------------------------------------------------------------
+
+
+#: The node has certainly not received the request.
+_NOT_SENT = (
+    network.ConnectError,
+    network.DNSLookupError,
+    network.ConnectingCancelledError,
+    web.RequestNotSent,  # type: ignore[attr-defined]
+    HandshakeFailed,
+)
+
+
+def _kind_of(error: BaseException | None) -> type[NoResponse]:
+    was_refused = any(is_refusal(failure.value) for failure in getattr(error, "reasons", ()))
+    return NotSent if was_refused or isinstance(error, _NOT_SENT) else ResponseLost
+
+
+def _describe(error: BaseException | None) -> str:
+    """Return the reason in the words of `hraft.client.drivers.interface.reason_of`."""
+    causes = [failure.value for failure in getattr(error, "reasons", ())]
+    if causes:
+        return "; ".join(map(_describe, causes))
+    if isinstance(error, network.DNSLookupError):
+        return UNKNOWN_HOST
+    if isinstance(error, network.ConnectionDone | network.ConnectionLost):
+        return CLOSED_BY_NODE
+    if isinstance(error, ParseError):
+        return NOT_HTTP
+    return explain_error(error)
+
+
+class _ResponseStream(Protocol):
+    """See `hraft.client.drivers.interface.ResponseStream`. Flow control keeps the memory for unread data bounded."""
+
+    def __init__(self, clock: IReactorTime, response: IResponse) -> None:
+        self._clock = clock
+        self.status = response.code
+        self.headers: Mapping[str, str] = {
+            name.lower().decode("latin-1"): values[-1].decode("latin-1") for name, values in response.headers.getAllRawHeaders()
+        }
+        self._pieces: list[bytes] = []
+        self._size_bytes = 0
+        self._is_paused = False
+        self._end: Failure | None = None
+        self._waiting: Deferred[None] | None = None
+        response.deliverBody(self)
+
+    async def read(self, timeout_seconds: float) -> bytes:
+        if not self._pieces and self._end is None:
+            self._waiting = Deferred()
+            try:
+                await with_timeout(self._clock, timeout_seconds, self._waiting)
+            except TimedOut as error:
+                raise ResponseLost(f"no data for {timeout_seconds:.3g} s", has_timed_out=True) from error
+            finally:
+                self._waiting = None
+        if self._pieces:
+            data = b"".join(self._pieces)
+            self._pieces.clear()
+            self._size_bytes = 0
+            self._pause(False)
+            return data
+        if self._end is not None and not self._end.check(web.ResponseDone, PotentialDataLoss):
+            raise ResponseLost(INCOMPLETE) from self._end.value
+        return b""
+
+    def close(self) -> None:
+        if self._end is None:
+            self.connectionLost(Failure(network.ConnectionAborted()))
+            if self.transport is not None:
+                self.transport.loseConnection()
+
+    def dataReceived(self, data: bytes) -> None:
+        if self._end is None:
+            self._pieces.append(data)
+            self._size_bytes += len(data)
+            self._pause(self._size_bytes > _UNREAD_BYTES)
+            self._wake_up()
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        if self._end is None:
+            self._end = reason
+            self._wake_up()
+
+    def _wake_up(self) -> None:
+        if self._waiting is not None and not self._waiting.called:
+            self._waiting.callback(None)
+
+    def _pause(self, is_paused: bool) -> None:
+        if is_paused != self._is_paused and self._end is None:
+            self._is_paused = is_paused
+            producer = IPushProducer(self.transport)
+            (producer.pauseProducing if is_paused else producer.resumeProducing)()
+
+
+# --- waiting ----------------------------------------------------------------------------------------
+
+
+class TimedOut(Exception):
+    """A Deferred was cancelled by its timeout. `__cause__` is the error that it failed with then."""
+
+
+async def _result_of(awaited: Deferred[Any]) -> Any:
+    """Wait for a Deferred, also in a task of asyncio. Scrapy runs each `async def` of its users in one."""
+    try:
+        return await awaited
+    except RuntimeError as error:
+        if "Task got bad yield" not in str(error):
+            raise
+    import asyncio
+
+    return await awaited.asFuture(asyncio.get_running_loop())
+
+
+async def with_timeout(clock: IReactorTime, seconds: float, awaited: Deferred[Any]) -> Any:
+    """Wait for a Deferred. Raises TimedOut after `seconds`, and CancelledError if the caller is cancelled.
+
+    Unlike `Deferred.addTimeout`, this also works if the Deferred turns its cancellation into another error, as those of an Agent.
+    """
+    has_expired = was_cancelled = False
+
+    def expire() -> None:
+        nonlocal has_expired
+        has_expired = True
+        awaited.cancel()
+
+    def cancelled(_: Deferred[Any]) -> None:
+        nonlocal was_cancelled
+        was_cancelled = True
+        awaited.cancel()
+
+    result: Deferred[Any] = Deferred(cancelled)
+    awaited.addCallbacks(result.callback, result.errback)
+    timer = clock.callLater(max(0.0, seconds), expire)
+    try:
+        return await _result_of(result)
+    except Exception as error:
+        if has_expired:
+            raise TimedOut(f"timeout after {seconds:.3g} s") from error
+        if was_cancelled:
+            raise CancelledError() from error
+        raise
+    finally:
+        if timer.active():
+            timer.cancel()
+
+
+class _Latch:
+    """See `hraft.client.drivers.interface.Latch`."""
+
+    def __init__(self, clock: IReactorTime) -> None:
+        self._clock = clock
+        self._is_set = False
+        self._waiting: set[Deferred[None]] = set()
+
+    def is_set(self) -> bool:
+        return self._is_set
+
+    def set(self) -> None:
+        self._is_set = True
+        waiting, self._waiting = self._waiting, set()
+        for each in waiting:
+            each.callback(None)
+
+    async def wait(self, timeout_seconds: float) -> None:
+        if self._is_set:
+            return
+        waiting: Deferred[None] = Deferred()
+        self._waiting.add(waiting)
+        try:
+            await with_timeout(self._clock, timeout_seconds, waiting)
+        except TimedOut:
+            pass
+        finally:
+            self._waiting.discard(waiting)
