@@ -47,18 +47,18 @@ TESTS = {
     ),
     "http": ("web/test_guard.py", "web/test_guard_hosts.py", "http", "slow/edges/test_http1.py"),
     "client": (
-        "client/test_outcomes.py",
-        "client/test_caller_silent_nodes.py",
-        "client/test_once.py",
-        "client/test_lock_queue.py",
-        "client/test_endpoints.py",
-        "client/test_caller_members.py",
-        "client/test_caller_strangers.py",
-        "client/test_sessions.py",
-        "client/test_locks.py",
-        "client/test_locks_foreign_keys.py",
+        "client/routing/test_outcomes.py",
+        "client/routing/test_caller_silent_nodes.py",
+        "client/recipes/test_once.py",
+        "client/recipes/test_lock_queue.py",
+        "client/routing/test_endpoints.py",
+        "client/routing/test_caller_members.py",
+        "client/routing/test_caller_strangers.py",
+        "client/routing/test_sessions.py",
+        "client/recipes/test_locks.py",
+        "client/recipes/test_locks_foreign_keys.py",
         "client/test_credentials.py",
-        "cli/test_users.py",
+        "cli/security/test_users.py",
     ),
     "server": (
         "server/test_security.py",
@@ -67,7 +67,7 @@ TESTS = {
         "server/test_server_service.py",
         "server/test_worker.py",
     ),
-    "cli": ("cli/test_recovery.py",),
+    "cli": ("cli/backup/test_recovery.py",),
 }
 #: Tests that name a rule come before those that find many errors without details.
 _LAST = ("test_transcripts.py", "test_node_fuzz.py")

@@ -14,7 +14,7 @@ from hraft.cli.session import Session
 from hraft.cli.store.progress import progress
 from hraft.client.errors import Compacted, OutcomeUnknown, Refused, Unavailable
 from tests.cli.cli_doubles import Terminal, run
-from tests.cli.import_doubles import Node, numbered
+from tests.cli.store.import_doubles import Node, numbered
 
 
 def test_import_batches_writes_and_skips_unchanged_keys() -> None:

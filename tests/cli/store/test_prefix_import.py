@@ -11,7 +11,7 @@ from hraft import limits
 from hraft.cli.session import Session
 from hraft.client.errors import Unavailable
 from tests.cli.cli_doubles import run
-from tests.cli.import_doubles import Node, numbered
+from tests.cli.store.import_doubles import Node, numbered
 from tests.support.paths import ROOT
 
 
