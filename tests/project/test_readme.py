@@ -9,10 +9,14 @@ import shlex
 import subprocess
 import sys
 
+import pytest
+
 from tests.support.client_examples import examples
 from tests.support.paths import ROOT
 from tests.support.processes import PATIENCE_SECONDS, PATIENT, ProcessCluster, wait_until
 from tests.support.requirements import needs_program
+
+pytestmark = pytest.mark.real_starts
 
 README = ROOT / "README.md"
 PROGRAM, SIMULATED_TEST = examples("../README.md")

@@ -22,7 +22,8 @@ for number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT):
 @pytest.fixture
 def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[ProcessCluster]:
     """A cluster in its own directory, whose nodes are stopped at the end."""
-    made = ProcessCluster(tmp_path, request.config.getoption("--reactor", "default"))
+    may_fork = request.node.get_closest_marker("real_starts") is None
+    made = ProcessCluster(tmp_path, request.config.getoption("--reactor", "default"), may_fork=may_fork)
     yield made
     made.close()
 

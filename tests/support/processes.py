@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import hraft
+from tests.support.forked_twist import ForkedTwist
 from tests.support.ports import free_ports
 
 T = TypeVar("T")
@@ -29,6 +30,7 @@ PATIENCE_SECONDS = 60.0
 #: For tests that rely on a stable leader or term, so that a busy machine does not cause an election.
 PATIENT = ("--election-timeout", "4000")
 IN_USE = "Address already in use"
+TWIST = [sys.executable, "-m", "twisted"]
 
 
 @dataclass(frozen=True)
@@ -66,7 +68,7 @@ class Node:
         self.join = join
         self.directory = cluster.folder / name
         self.log_path = cluster.folder / f"{name}.log"
-        self.process: subprocess.Popen[bytes] | None = None
+        self.process: subprocess.Popen[bytes] | ForkedTwist | None = None
         #: The command that runs the node, if any.
         self.under: tuple[str, ...] = ()
         self.release = cluster.release
@@ -107,10 +109,14 @@ class Node:
         """Start the process. If another program uses its ports at the first start, choose new ones."""
         with self.log_path.open("ab") as log:
             self._log_begin = log.tell()
-            # Python looks for modules in the current directory first.
-            self.process = subprocess.Popen(
-                self.command(), stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=self.environment(), cwd=self.release
-            )
+            command, environment = self.command(), self.environment()
+            if self.cluster.may_fork and command[: len(TWIST)] == TWIST and environment == self.cluster.plain_environment:
+                self.process = ForkedTwist(command[len(TWIST) :], environment, self.log_path)
+            else:
+                # Python looks for modules in the current directory first.
+                self.process = subprocess.Popen(
+                    command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment, cwd=self.release
+                )
         wait_until(lambda: self.is_listening() or not self.is_running(), f"{self.name} listens on its HTTP port")
         return self._started_elsewhere() if self._has_lost_its_ports() else self
 
@@ -251,7 +257,9 @@ class Node:
 class ProcessCluster:
     """The nodes of one cluster."""
 
-    def __init__(self, folder: Path, reactor: str = "default") -> None:
+    def __init__(self, folder: Path, reactor: str = "default", *, may_fork: bool = False) -> None:
+        """With `may_fork`, plain nodes come from a fork server. They share one hash seed, and skip the imports of a start."""
+        self.may_fork = may_fork and not os.environ.get("HRAFT_REAL_STARTS")
         self.folder = folder
         self.nodes: list[Node] = []
         #: TLS settings of clients, and the node options for TLS, if the test uses certificates.
@@ -259,8 +267,9 @@ class ProcessCluster:
         self.certificates_of: Callable[[Node], list[str]] = lambda node: []
         #: Run the same hraft that the tests import, from a checkout or an installed wheel.
         root = str(Path(hraft.__file__).resolve().parent.parent)
-        self.environment = {**os.environ, "PYTHONPATH": root, "PYTHONUNBUFFERED": "1"}
-        self.twist = [sys.executable, "-m", "twisted", f"--reactor={reactor}"]
+        self.plain_environment = {**os.environ, "PYTHONPATH": root, "PYTHONUNBUFFERED": "1"}
+        self.environment = dict(self.plain_environment)
+        self.twist = [*TWIST, f"--reactor={reactor}"]
         #: The directory with the release of hraft that new nodes run, if that is not the tested one.
         self.release: Path | None = None
 

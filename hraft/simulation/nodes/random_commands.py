@@ -1,6 +1,6 @@
 """Random commands for the key-value store: every command, operation and field, mixed in every way.
 
-The simulator and the tests of the store all draw from here. `tests/slow/simulation/nodes/test_random_commands.py` fails for anything
+The simulator and the tests of the store all draw from here. `test_random_commands.py` fails for anything
 that `hraft.kv.commands` declares and that is never drawn.
 """
 

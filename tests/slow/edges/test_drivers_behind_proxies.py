@@ -52,7 +52,7 @@ class Site:
 
 @pytest.fixture(scope="module", params=[False, True], ids=["plain", "tls"])
 def site(request, tmp_path_factory):
-    cluster = ProcessCluster(tmp_path_factory.mktemp("nodes"))
+    cluster = ProcessCluster(tmp_path_factory.mktemp("nodes"), may_fork=True)
     try:
         made = Site(cluster, request.param)
         yield made

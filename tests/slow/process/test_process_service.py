@@ -145,7 +145,7 @@ def test_blocked_log_output_does_not_block_the_node(cluster: ProcessCluster) -> 
         wait_until(lambda: node.status().get("role") == "leader", "it leads, and has logged that")
         assert 200 == node.set("a", "1").status
         assert "1" == node.get("a")
-        node.process.terminate()
+        node.send_signal(signal.SIGTERM)
         assert node.wait_for_exit() is not None
     finally:
         os.close(writing_end)

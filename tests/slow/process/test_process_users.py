@@ -55,6 +55,7 @@ def told(node: Node, header: str, method: str, path: str) -> int:
 
 
 @pytest.mark.scenario("O8", "O11")
+@pytest.mark.real_starts
 def test_o11_the_page_and_no_secret_anywhere(cluster: ProcessCluster) -> None:
     """The commands of the page work, and a node can only join with the credentials of an admin.
 

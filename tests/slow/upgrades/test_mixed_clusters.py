@@ -49,7 +49,7 @@ def options(folder):
 def expected(tmp_path_factory):
     """The outcome of each form in a cluster of this version."""
     folder = tmp_path_factory.mktemp("upgraded")
-    with closing(ProcessCluster(folder)) as cluster:
+    with closing(ProcessCluster(folder, may_fork=True)) as cluster:
         [node] = cluster.start(1, *options(folder))
         with closing(Sender(node)) as sender:
             return {name: sender.outcome(form, node) for name, form in all_forms().items()}
