@@ -95,7 +95,7 @@ class Nodes:
             if process is not None and process.poll() is not None:
                 is_expected = node is not self.survivor and self.healthy_since_seconds == math.inf
                 if not is_expected and process is node.process:
-                    raise Violation(f"{node.name} has ended with status {process.returncode}:\n{node.log()[-2000:]}")
+                    raise Violation(f"{node.name} has ended with status {process.poll()}:\n{node.log()[-2000:]}")
 
     def check_logs(self) -> None:
         for node in self.all:

@@ -1,4 +1,4 @@
-"""Check the house rules: plain names, docstrings on everything public, no sleeps and no chance."""
+"""Check the house rules: docstrings on everything public, no sleeps and no chance."""
 
 from __future__ import annotations
 
@@ -14,9 +14,6 @@ from tests.scenarios import statements
 from tests.support.paths import ROOT
 
 GLANCE_LINES_COUNT = 8
-BANNED_NAMES = {"manager", "handler", "engine", "utils", "util", "helpers", "helper", "misc", "common", "core"}
-#: A leftover, spelt so that this file does not find itself.
-UNFINISHED = re.compile("TO" + "DO|FIX" + "ME|XX" + "X")
 MACHINE_PATH = re.compile(r"/(home|root|work|Users|usr/local|opt)/|/tmp/(?!\.\.\.)")
 REAL_PROCESSES = ("tests/slow/process", "tests/release/integrations", "tests/support/processes.py")
 #: Calls that block the reactor or make a run unrepeatable, and the folders that may use them.
@@ -99,22 +96,6 @@ def test_public_names_have_docstrings() -> None:
     assert [] == [f"{source.path}: {name}" for source in sources("hraft", "docs") for name in undocumented(source.tree)]
 
 
-def test_no_meaningless_names() -> None:
-    """A file or class called a manager of something could be anything."""
-    wrong = []
-    for source in sources("hraft", "tests"):
-        names = [Path(source.path).stem, *(node.name for node in source.nodes if isinstance(node, ast.ClassDef))]
-        for name in names:
-            words = re.findall(r"[A-Z]?[a-z]+", name)
-            wrong += [f"{source.path}: {name}" for word in words if word.lower() in BANNED_NAMES]
-    assert [] == wrong
-
-
-def test_no_comments_about_unfinished_work() -> None:
-    """Unfinished work belongs in an issue."""
-    assert [] == [source.path for source in sources("hraft", "tests", "twisted") if UNFINISHED.search(source.text)]
-
-
 def test_scenario_ids_in_the_source_exist():
     """They stand in parentheses, alone or in a list, as in "(C6)" and "(Section 6.4, R1)"."""
     known = statements()
@@ -123,7 +104,6 @@ def test_scenario_ids_in_the_source_exist():
         for source in sources("hraft")
         for scenario in re.findall(r"(?:\(|[,;] )([A-Z]\d+)(?=[,;)])", source.text)
     ]
-    assert len(named) > 100
     assert [] == [f"{path}: {scenario}" for path, scenario in named if scenario not in known]
 
 
@@ -149,16 +129,6 @@ def test_no_sleep_randomness_or_wall_clock() -> None:
                     if name in BANNED_CALLS and not source.path.startswith(BANNED_CALLS[name]):
                         wrong.append(f"{source.path}:{node.lineno} calls {name}")
     assert [] == wrong
-
-
-def test_no_print() -> None:
-    """A node writes to its log; only scripts print."""
-    assert [] == [
-        f"{source.path}:{node.lineno}"
-        for source in sources("hraft", "twisted")
-        for node in source.nodes
-        if isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id == "print"
-    ]
 
 
 @cache

@@ -10,6 +10,7 @@ from unittest import TestCase
 
 import pytest
 
+from tests.release.planted.__main__ import is_missed, parser
 from tests.release.planted.finders import found_by_simulator
 from tests.release.planted.findings import PAGE, Finding, read, write
 from tests.release.planted.planted_bug import plant, planted
@@ -39,6 +40,13 @@ class TableTests(TestCase):
         self.assertEqual(findings, {rule: found[rule] for rule in findings})
         self.assertEqual(text, write(text, {}))
         self.assertEqual(Finding("test_it", "3", "x"), findings["E1a"].updated(Finding("", "3", "x")))
+
+
+def test_a_world_does_not_make_up_for_a_test_that_has_stopped_finding_its_bug():
+    options, by_world, by_test = parser().parse_args(["--tests-first"]), Finding("", "3", "a rule"), Finding("test_it")
+    assert is_missed(BUGS[0], by_world, by_test, options)
+    assert not is_missed(BUGS[0], by_world, by_world, options)
+    assert not is_missed(BUGS[0], by_test, by_test, options)
 
 
 @pytest.mark.parametrize("rule", ["L6a", "D14a", "R7"])

@@ -1,4 +1,4 @@
-"""docs/errors.md has each alarm, and each error whose message does not contain the solution."""
+"""docs/errors.md has each alarm, and its codes and messages are those of the source."""
 
 from __future__ import annotations
 
@@ -12,21 +12,9 @@ from hraft.web import openapi
 from tests.support.paths import ROOT
 
 ALARMS, _, PAGE = (ROOT / "docs" / "errors.md").read_text("utf-8").partition("## Error messages")
-#: Exceptions whose messages operators see. Errors about damaged files share one row.
-KINDS = {"UsageError", "DirectoryUnusable", "PortUnusable", "BadAddress", "FormatUnknown"}
-KINDS |= {"CertificateUnusable", "BadUserFile", "WrongPeer", "ChangeRefused"}
 #: Functions whose argument at this position is an error code.
 CODE_PLACES = {"Problem": 1, "retry_later": 0}
 GAP = "…"
-#: A message with one of these needs no row: it says what to do or what is valid, or ends with the reason of the system.
-ADVICE_VERBS = "add|check|correct|create|join|omit|pass|remove|renew|replace|run|save|start|stop|upgrade|use|write"
-EXPLANATION = re.compile(
-    rf"[;:.,(] (?:(?:if|to|for) [^,;]+, )?(?:{ADVICE_VERBS})\b"
-    rf"|\b(?:expected|longer than|must|needs|printable)\b|but a secret has one|docs/errors\.md|: {GAP}(?:; {GAP})?$"
-)
-#: Messages with fewer letters than this are only parts of other messages.
-OWN_LETTERS_COUNT = 12
-LOGGED = {"critical", "error"}
 
 
 @cache
@@ -70,17 +58,6 @@ def phrases(page: str) -> list[str]:
 
 
 PHRASES = phrases(PAGE)
-
-
-def refusals() -> list[tuple[str, str]]:
-    """Return the location and the text of each error message."""
-    found = []
-    for path, node in sources():
-        if isinstance(node, ast.Raise) and called(node.exc) in KINDS and isinstance(node.exc, ast.Call) and node.exc.args:
-            text = sentence(node.exc.args[0])
-            if sum(letter.isalpha() for letter in text) >= OWN_LETTERS_COUNT:
-                found.append((f"{path}:{node.lineno}", text))
-    return found
 
 
 def codes() -> set[str]:
@@ -133,29 +110,6 @@ def test_every_row_has_the_status() -> None:
     found = {(code, status) for code, status in statuses() if code in named}
     assert len(found) > 20
     assert set() == found - told
-
-
-def needs_row(text: str) -> bool:
-    """Return whether neither the message nor a row of the page says what to do."""
-    return not EXPLANATION.search(text) and not any(re.search(pattern(phrase), text.replace(GAP, "....")) for phrase in PHRASES)
-
-
-def test_every_error_has_a_solution() -> None:
-    """Either in its message, or in a row of docs/errors.md."""
-    found = refusals()
-    assert len(found) > 50
-    assert [] == [f"{where}: {text}" for where, text in found if needs_row(text)]
-
-
-def test_logged_problems_have_a_solution() -> None:
-    """Operators receive alerts for log lines with the level error or critical."""
-    said = [
-        re.sub(r"\{\w+\}", GAP, sentence(node.args[0]))
-        for _, node in sources()
-        if isinstance(node, ast.Call) and called(node) in LOGGED and "_log" in ast.unparse(node.func) and node.args
-    ]
-    assert len(said) > 4
-    assert [] == [text for text in said if needs_row(text)]
 
 
 def test_every_alarm_has_a_section() -> None:

@@ -1,16 +1,14 @@
-"""The `cluster` fixture for tests with real processes. Adds the logs of the nodes to the report of a failed test."""
+"""The `cluster` fixture for tests with real processes."""
 
 from __future__ import annotations
 
 import signal
-from collections.abc import Generator, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.support.processes import ProcessCluster
-
-LOG_CHARACTERS_COUNT = 6000
 
 # Scripts that run in the background or with `nohup` ignore these signals, and so would all processes that the tests start.
 # Handlers are not inherited: a new program starts with the default action.
@@ -26,13 +24,3 @@ def cluster(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[ProcessC
     made = ProcessCluster(tmp_path, request.config.getoption("--reactor", "default"), may_fork=may_fork)
     yield made
     made.close()
-
-
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Add the logs of the nodes to the report of a failure."""
-    report = yield
-    made = getattr(item, "funcargs", {}).get("cluster")
-    if report.when == "call" and report.failed and isinstance(made, ProcessCluster):
-        report.sections += [(f"log of {node.name}", node.log()[-LOG_CHARACTERS_COUNT:]) for node in made.nodes]
-    return report

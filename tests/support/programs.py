@@ -41,7 +41,7 @@ class Program:
         status = self.process.poll()
         self.kill()
         if error_type is not None:  # pytest shows this with the failure.
-            sys.stdout.write(f"--- the end of the log of {self.name} (exit status {status})\n{self.log()[-4000:]}\n")
+            sys.stdout.write(f"--- the exit status of {self.name} was {status}\n")
 
     def log(self) -> str:
         return self.log_path.read_text("utf-8", "replace")

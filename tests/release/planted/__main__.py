@@ -4,8 +4,9 @@
     python -m tests.release.planted --jobs 2 --write         also in how many worlds, for findings.md; some hours
     python -m tests.release.planted --worlds-only D1a S2c    some
 
-Exit status 1: a bug was found neither by a test nor by a simulated world. Without --tests-first also if no world has found a bug
-that the simulator could show. findings.md lists such bugs: they are where the simulator's faults are too tame.
+Exit status 1: a bug was found neither by a test nor by a simulated world, or by no test although findings.md names one. Without
+--tests-first also if no world has found a bug that the simulator could show. findings.md lists such bugs: they are where the
+simulator's faults are too tame.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 from pathlib import Path
 
 from tests.release.planted.finders import found_by_simulator, found_by_tests
-from tests.release.planted.findings import PAGE, Finding, write
+from tests.release.planted.findings import PAGE, Finding, read, write
 from tests.release.planted.planted_bug import PlantedBug, plant
 from tests.release.planted.table import BUGS
 
@@ -59,6 +60,13 @@ def tell(bug: PlantedBug, finding: Finding) -> None:
     sys.stdout.flush()
 
 
+def is_missed(bug: PlantedBug, finding: Finding, known: Finding, options: argparse.Namespace) -> bool:
+    """Return whether the run fails because of this bug. `known` is its row in findings.md."""
+    if known.test and not finding.test and not options.worlds_only:
+        return True
+    return finding.worlds_count is None and (not finding.test or (not bug.unseen and not options.tests_first))
+
+
 def main() -> int:
     """Run the command line."""
     options = parser().parse_args()
@@ -67,14 +75,14 @@ def main() -> int:
         sys.stdout.write(f"no such bug: {', '.join(unknown)}\n")
         return 64
     bugs = [bug for bug in BUGS if not options.rules or bug.rule in options.rules]
-    missed = []
+    missed, known = [], read(PAGE.read_text("utf-8"))
     with ThreadPoolExecutor(options.jobs) as pool:
         running = {pool.submit(find, bug, options): bug for bug in bugs}
         try:
             for done in as_completed(running):
                 bug, finding = running[done], done.result()
                 tell(bug, finding)
-                if finding.worlds_count is None and (not finding.test or (not bug.unseen and not options.tests_first)):
+                if is_missed(bug, finding, known.get(bug.rule, Finding()), options):
                     missed.append(bug.rule)
                 if options.write:
                     PAGE.write_text(write(PAGE.read_text("utf-8"), {bug.rule: finding}), "utf-8")
