@@ -346,12 +346,20 @@ def replaced(path: str) -> FileNotFoundError:
     return FileNotFoundError(errno.ENOENT, "the file was replaced", path)
 
 
+def names_in(file_system: FileSystem, directory: str) -> list[str]:
+    """Return the names in a directory, which need not exist."""
+    try:
+        return file_system.listdir(directory)
+    except FileNotFoundError:
+        return []
+
+
 def after_a_loss(directory: str) -> str:
     """Return what an operator can do about a data directory that lacks acknowledged data."""
     return (
-        "Keep this directory, and do not use an older copy of it. If the other members are a majority, run `hraft members "
-        "replace` for this node, and start it with an empty data directory and --join. Otherwise, "
-        f"`hraft recover {shlex.quote(directory)}` shows what is left: docs/recovery.md#missing-files"
+        "Keep this directory, and do not use an older copy of it. If you have moved a file, put it back. If the other members "
+        "are a majority, run `hraft members replace` for this node, and start it with an empty data directory and --join. "
+        f"Otherwise, `hraft recover {shlex.quote(directory)}` shows what is left: docs/recovery.md#missing-files"
     )
 
 

@@ -23,7 +23,7 @@ import msgspec
 from hraft.errors import BadMessage, LogCorrupted, StorageFailed, StorageFull
 from hraft.raft.codec import decode_entries, encode_entries
 from hraft.raft.types import Entry, HardState
-from hraft.storage.files import File, FileSystem, after_a_loss, is_full, replaced, sync, sync_directory, write_all
+from hraft.storage.files import File, FileSystem, after_a_loss, is_full, names_in, replaced, sync, sync_directory, write_all
 
 #: A new segment is created when the last one reaches this size.
 SEGMENT_BYTES = 16 * 1024 * 1024
@@ -190,7 +190,7 @@ def read_log(file_system: FileSystem, directory: str, keep_index: int, covered_i
     Damaged segments are skipped if the snapshot contains all their entries that a later segment does not replace. Raises
     LogCorrupted, or its subclass LogDamaged if the location of the damage is known.
     """
-    names = [name for name in file_system.listdir(directory) if name.endswith(".jsonl")]
+    names = [name for name in names_in(file_system, directory) if name.endswith(".jsonl")]
     for name in names:
         if SEGMENT_NAME.fullmatch(name) is None:
             raise LogCorrupted(

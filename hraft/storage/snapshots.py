@@ -19,7 +19,7 @@ from hraft import limits
 from hraft.errors import BadMessage, FormatUnknown, LogCorrupted
 from hraft.raft.codec import decode_snapshot, encode_snapshot
 from hraft.raft.types import EntryId, Snapshot
-from hraft.storage.files import FailStop, File, FileSystem, is_full, replaced, sync, sync_directory, write_all
+from hraft.storage.files import FailStop, File, FileSystem, is_full, names_in, replaced, sync, sync_directory, write_all
 
 SNAPSHOTS_KEPT_COUNT = 2
 #: A snapshot is synced after every so many bytes, so that log writes do not wait for one large sync.
@@ -241,7 +241,7 @@ class Snapshots:
         found = FoundSnapshots()
         self._names.clear()
         self._received.clear()
-        for name in self._file_system.listdir(self._directory):
+        for name in names_in(self._file_system, self._directory):
             if _TEMPORARY.fullmatch(name):
                 self._file_system.remove(self._path(name))
             elif SNAPSHOT_NAME.fullmatch(name):

@@ -98,9 +98,6 @@ class Storage:
         Everything is verified before anything is changed. Raises LogCorrupted, FormatUnknown.
         """
         with self._fail_stop:
-            self._file_system.make_directory(self._log_path)
-            self._file_system.make_directory(f"{self._path}/snapshots")
-            sync_directory(self._file_system, self._path)
             snapshots = self._snapshots.recover()
             newest = snapshots.newest
             covered_index = newest.index if newest else 0
@@ -109,6 +106,10 @@ class Storage:
             committed = read_commit_note(self._file_system, self._log_path)
             self._check_complete(log, snapshots, end, committed)
             notes = (*self._torn_notes(log), *self._covered_notes(log, covered_index), *self._damaged_notes(snapshots))
+            # Only now: `mv` would put a folder that was moved away into the new one.
+            self._file_system.make_directory(self._log_path)
+            self._file_system.make_directory(f"{self._path}/snapshots")
+            sync_directory(self._file_system, self._path)
             repair(self._file_system, self._log_path, log)
             self._snapshots.set_aside(snapshots)
             journal = self._journal = Journal(self._file_system, self._log_path, log, self._segment_bytes, self._padding_bytes)

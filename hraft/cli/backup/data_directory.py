@@ -25,7 +25,7 @@ from hraft.storage.directory import (
     missing_log,
     read_identity,
 )
-from hraft.storage.files import File, FileSystem, LocalFile, LocalFileSystem, after_a_loss
+from hraft.storage.files import File, FileSystem, LocalFile, LocalFileSystem, after_a_loss, names_in
 from hraft.storage.log import SEGMENT_NAME, FoundLog, LogDamaged, read_log
 from hraft.storage.log_end import read_log_end
 from hraft.storage.missing_files import missing_beginning, missing_end
@@ -178,10 +178,7 @@ def _segments(files: FileSystem, directory: str, log: FoundLog) -> tuple[FoundSe
 
 
 def _snapshots(files: LocalFileSystem, directory: str, cluster_id: str) -> tuple[FoundSnapshot, ...]:
-    try:
-        names = [name for name in files.listdir(directory) if SNAPSHOT_NAME.fullmatch(name)]
-    except FileNotFoundError:
-        return ()
+    names = [name for name in names_in(files, directory) if SNAPSHOT_NAME.fullmatch(name)]
     return tuple(_snapshot(files, directory, name, cluster_id) for name in names)
 
 
@@ -359,7 +356,7 @@ def _of_log(contents: Contents) -> list[Diagnosis]:
         found.append(Diagnosis(contents.damage.problem, after_a_loss(path), True))
     for problem in log.covered:
         found.append(Diagnosis(problem, _COVERED, False))
-    if log.torn is not None and not contents.lost_end:
+    if log.torn is not None and not contents.lost_end and not _of_directory(contents):
         problem = f"{path}/log/{log.torn.name}, byte {log.torn.end} of {log.torn.size}: batch {log.torn.batch} is incomplete"
         found.append(Diagnosis(problem, _TORN, False))
     found += [Diagnosis(problem, after_a_loss(path), True) for problem in (contents.gap, contents.lost_end) if problem]

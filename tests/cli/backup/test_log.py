@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 from pathlib import Path
 
 import pytest
 
+from hraft.errors import LogCorrupted
 from hraft.storage.directory import DataDirectory
 from tests.cli.offline_samples import Made, entry, run, store_of
 
@@ -166,3 +168,21 @@ def test_verify_without_the_snapshot_and_without_a_valid_batch(tmp_path: Path) -
         os.truncate(path, 0)
     result = run("log", "verify", made.path)
     assert (1, True) == (result.exit_code, f"{made.path}/snapshots/" in result.stdout)
+
+
+@pytest.mark.parametrize("name", ["log", "snapshots"])
+def test_a_folder_can_be_moved_back_after_a_refused_start(tmp_path, name):
+    made = Made(tmp_path / "node", snapshot_index=12, compact=True)
+    shutil.move(tmp_path / "node" / name, tmp_path / "aside")
+    with pytest.raises(LogCorrupted, match="put it back"):
+        made.add()
+    shutil.move(tmp_path / "aside", tmp_path / "node" / name)
+    assert "valid, up to entry 20" in run("log", "verify", made.path).stdout
+
+
+def test_an_emptied_log_is_not_also_called_harmless(tmp_path):
+    made = Made(tmp_path / "node", last=2)
+    for path in (*made.segments(), f"{made.path}/log-end.json"):
+        os.truncate(path, 0)
+    result = run("log", "verify", made.path)
+    assert (1, False) == (result.exit_code, "harmless" in result.stdout)
