@@ -187,15 +187,14 @@ class Recovery:
 def planned_recovery(
     path: str, raft_address: str | None, skips_unsupported: bool = False, is_application: bool = False
 ) -> Recovery:
-    """Plan the recovery of a directory. `is_application` only counts if it has no snapshot.
+    """Plan the recovery of a directory. `is_application` is needed unless its snapshot shows that.
 
     Raises DirectoryUnusable, FormatUnknown, LogCorrupted, Compacted or BadAddress.
     """
     is_known = _has_identity(path)
     contents = read_contents(path, None if is_known else Identity(guess_cluster_id(path) or uuid4().hex, ""))
-    is_copied = is_of_an_application(contents)
-    if is_copied is None:
-        is_copied = is_application and bool(contents.entries_after(None))
+    has_state = contents.newest is not None or bool(contents.entries_after(None))
+    is_copied = is_of_an_application(contents) or (is_application and has_state)
     state = _without_store(contents) if is_copied else state_at(contents)
     if not is_known:
         contents = replace(contents, identity=Identity(contents.identity.cluster_id, _own_id(path, state, raft_address)))

@@ -210,6 +210,16 @@ def test_recover_copies_the_log_of_an_application_without_a_snapshot(tmp_path: P
     assert ({"n1": "h1:1"}, b'{"for":"ada"}') == (first.configuration.voters, second.command)
 
 
+def test_recover_copies_an_application_whose_snapshot_begins_like_that_of_the_store(tmp_path: Path) -> None:
+    """Its state machine is a subclass of the store, with more commands."""
+    made, new = Made(tmp_path / "node", last=1), str(tmp_path / "new")
+    made.add(b'{"for":"ada"}', snapshot=KeyValueStore().snapshot())
+    assert "pass --application" in run("recover", made.path, new).stderr
+    result = run("recover", "--application", made.path, new)
+    assert 0 == result.exit_code, result.stderr
+    assert [b'{"for":"ada"}'] == [each.command for each in read_contents(new).log.entries]
+
+
 def test_recover_needs_the_address_of_a_member_without_node_json(tmp_path: Path) -> None:
     made, new = Made(tmp_path / "node"), str(tmp_path / "new")
     Path(made.path, "node.json").unlink()
