@@ -200,14 +200,15 @@ class Storage:
             return self._snapshots.receive(snapshot)
 
     def close(self) -> None:
-        journal, self._journal = self._journal, None
+        journal = self._journal
         if journal is None:
             return
         try:
             if not self._fail_stop.failed:
-                with self._fail_stop, suppress(FileNotFoundError):
+                with self._fail_stop:
                     self._note_end(journal, is_durable=True)
         finally:
+            self._journal = None
             journal.close(trim=not self._fail_stop.failed)
 
     # --- the end of the log ----------------------------------------------------------------------

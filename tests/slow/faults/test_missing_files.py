@@ -18,6 +18,7 @@ from unittest.mock import Mock
 
 import pytest
 from twisted.internet.defer import succeed
+from twisted.logger import capturedLogs, eventAsText
 
 from hraft.errors import HraftError
 from hraft.kv.commands import Set, encode_command
@@ -343,6 +344,17 @@ def test_a_directory_that_is_moved_while_the_node_runs_starts_again_only_if_it_i
     node.write(writes_count).run(STOP_SECONDS - 1).kill()
     assert node.halted
     assert (not writes_count) == start_after(path, f"log/{1:020d}-{1:020d}.jsonl", node.promises())
+
+
+def test_a_node_that_is_stopped_right_after_its_directory_was_moved_names_its_last_entry(tmp_path):
+    """Nothing else shows whether the copy has the writes that were acknowledged during the move."""
+    path = tmp_path / "node"
+    node = Node(path).run(1).write(3).run(0.5)
+    shutil.rmtree(path)
+    with capturedLogs() as events:
+        node.stop()
+    assert not node.halted
+    assert any("valid up to entry 5" in eventAsText(event) for event in events)
 
 
 def test_a_directory_of_an_earlier_release_is_checked_with_what_it_has(kind, tmp_path):
