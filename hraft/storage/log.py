@@ -405,6 +405,13 @@ class Journal:
             sync(self._file)
             sync_directory(self._file_system, self._directory)
 
+    def is_at_path(self) -> bool:
+        """Return whether the path of the open segment is known to lead to it."""
+        try:
+            return self._file is not None and self._file.is_at_path()
+        except OSError:
+            return False
+
     def check_files(self) -> None:
         """Raise FileNotFoundError if a segment is gone, or was replaced or shortened, so that a start would not find it whole."""
         self._file_system.listdir(self._directory)

@@ -160,10 +160,13 @@ class Storage:
     def note_commit(self, entry_id: EntryId) -> None:
         """Record that this entry of the log is committed; `recover` returns it. The record may be lost in a crash.
 
-        The files are checked first, as by `check_files`.
+        This runs several times a second, so of all files it checks only the segment that takes the writes.
         """
-        self.check_files()
-        with self._fail_stop:
+        journal = self._opened()
+        if not journal.is_at_path():
+            self.check_files()
+        with self._fail_stop, unless_out_of_descriptors():
+            self._note_end(journal, is_durable=False)
             write_commit_note(self._file_system, self._log_path, entry_id)
 
     def compact(self, first_index: int) -> None:

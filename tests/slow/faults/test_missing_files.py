@@ -326,6 +326,14 @@ def test_an_idle_node_stops_before_it_writes_into_a_segment_that_an_equal_copy_h
     check_message(node.halted[0], path, f"log/{segment.name}")
 
 
+def test_writes_do_not_make_a_node_check_all_files_more_often(tmp_path, monkeypatch):
+    node, check = Node(tmp_path / "node").run(1), Mock()
+    monkeypatch.setattr("hraft.storage.log.Journal.check_files", check)
+    began_seconds = node.reactor.seconds()
+    node.write(30).kill()
+    assert 0 < check.call_count <= node.reactor.seconds() - began_seconds + 1
+
+
 def test_a_node_goes_on_when_the_process_cannot_open_more_files(tmp_path, monkeypatch):
     node = Node(tmp_path / "node").run(1)
     with monkeypatch.context() as patch:
