@@ -33,6 +33,13 @@ _MODULES: dict[str, tuple[str, ...]] = {
     "settings": (),
     "simulation.network": ("simulation.machine.network",),
 }
+#: What `import *` takes from them.
+_PUBLIC_NAMES = {
+    "client.leases": ("Lease",),
+    "client.locks": ("Incumbent", "LeaderElection", "Lock", "Observation"),
+    "client.mirror": ("Mirror", "TypedMirror"),
+    "simulation.network": ("Faults",),
+}
 #: Names that have changed, and where they are.
 _NAMES = {
     "Asked": "hraft.testing.PendingResult",
@@ -75,6 +82,7 @@ class _Loader:
 
     def exec_module(self, module: ModuleType) -> None:
         module.__getattr__ = partial(find_name, module.__name__)  # type: ignore[method-assign]
+        vars(module)["__all__"] = _PUBLIC_NAMES.get(module.__name__.removeprefix("hraft."), ())
 
 
 def find_name(module: str, name: str) -> Any:

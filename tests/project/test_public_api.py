@@ -188,6 +188,12 @@ def test_old_imports() -> None:
     assert (0, wanted) == (ended.returncode, [line for line in ended.stderr.splitlines() if line.startswith("<string>")])
 
 
+@pytest.mark.filterwarnings("ignore:.* is an old name")
+def test_a_star_imports_the_public_names_of_a_module_that_has_moved():
+    exec("from hraft.client.locks import *", names := {})
+    assert (hraft.Lock, hraft.Incumbent) == (names["Lock"], names["Incumbent"])
+
+
 def test_old_attributes_and_arguments() -> None:
     """They lead to those of today, and the warning shows the line of the program."""
     client = hraft.BlockingClient("localhost:1")

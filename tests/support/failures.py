@@ -8,7 +8,7 @@ import os
 
 import pytest
 
-from tests.support.processes import ProcessCluster
+from tests.support.processes import OPEN_CLUSTERS
 
 LOG_CHARACTERS_COUNT = 6000
 SUMMARY_CHARACTERS_COUNT = 1500
@@ -17,11 +17,11 @@ FAILURES_FILE = os.environ.pop("HRAFT_FAILURES_FILE", None)
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(item):
+def pytest_runtest_makereport():
     report = yield
     if report.failed:
-        for cluster in (each for each in (getattr(item, "funcargs", None) or {}).values() if isinstance(each, ProcessCluster)):
-            for path in sorted(path for path in cluster.folder.glob("*.log") if path.is_file()):
+        for folder in {cluster.folder for cluster in OPEN_CLUSTERS}:
+            for path in sorted(path for path in folder.glob("*.log") if path.is_file()):
                 report.sections.append((f"log of {path.stem}", path.read_text("utf-8", "replace")[-LOG_CHARACTERS_COUNT:]))
     return report
 

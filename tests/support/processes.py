@@ -31,6 +31,8 @@ PATIENCE_SECONDS = 60.0
 PATIENT = ("--election-timeout", "4000")
 IN_USE = "Address already in use"
 TWIST = [sys.executable, "-m", "twisted"]
+#: A failed test gets the logs in their folders.
+OPEN_CLUSTERS: set[ProcessCluster] = set()
 
 
 @dataclass(frozen=True)
@@ -260,6 +262,7 @@ class ProcessCluster:
     def __init__(self, folder: Path, reactor: str = "default", *, may_fork: bool = False) -> None:
         """With `may_fork`, plain nodes come from a fork server. They share one hash seed, and skip the imports of a start."""
         self.may_fork = may_fork and not os.environ.get("HRAFT_REAL_STARTS")
+        OPEN_CLUSTERS.add(self)
         self.folder = folder
         self.nodes: list[Node] = []
         #: TLS settings of clients, and the node options for TLS, if the test uses certificates.
@@ -332,5 +335,6 @@ class ProcessCluster:
 
     def close(self) -> None:
         """Stop all processes."""
+        OPEN_CLUSTERS.discard(self)
         for node in self.nodes:
             node.end()
