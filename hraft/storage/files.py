@@ -398,5 +398,6 @@ class FailStop:
         elif isinstance(error, OSError):
             if is_full(error):
                 raise StorageFull(f"the disk is full: {error}; free disk space, and the write is repeated") from error
-            self._reason = str(error)
-            raise StorageFailed(f"the disk failed: {error}") from error
+            # An error of a read or a write has no file name.
+            self._reason = str(error) if error.filename else f"{self._directory}: {error}"
+            raise StorageFailed(f"the disk failed: {self._reason}") from error

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
 import stat
@@ -10,8 +11,11 @@ from pathlib import Path
 from unittest import TestCase
 from unittest.mock import patch
 
+import pytest
+
+from hraft.errors import StorageFailed
 from hraft.metrics import DiskCounters
-from hraft.storage.files import LocalFileSystem, disk_use
+from hraft.storage.files import FailStop, LocalFileSystem, disk_use
 from hraft.storage.log import SEGMENT_PADDING_BYTES
 from hraft.storage.storage import Storage
 from tests.storage.storage_samples import CLUSTER, STORY, essence, expected, lines, snapshot
@@ -104,3 +108,8 @@ class LocalTests(TestCase):
         file.close()
         with self.assertRaises(FileNotFoundError):
             file_system.fsync_directory(f"{self.path}/none")
+
+
+def test_an_error_without_a_file_name_names_the_directory():
+    with pytest.raises(StorageFailed, match=r"data/node0: .*Input/output error"), FailStop("data/node0"):
+        raise OSError(errno.EIO, "Input/output error")
