@@ -11,28 +11,12 @@ from weakref import WeakKeyDictionary
 import msgspec
 from msgspec.structs import replace
 
-from hraft import limits
-from hraft.client.drivers.interface import Latch
-from hraft.client.errors import (
-    ClientError,
-    ConditionFailed,
-    KeyNotFound,
-    LeaseNotFound,
-    Refused,
-    Unavailable,
-)
-from hraft.client.results import (
-    DeleteResult,
-    GetDone,
-    KeyValue,
-    LeaseListed,
-    LeaseTimes,
-    Page,
-    PutResult,
-    TxnResult,
-)
+from hraft.client.drivers.interface import NoThread
+from hraft.client.errors import ClientError, ConditionFailed, KeyNotFound, LeaseNotFound, Refused, Unavailable
+from hraft.client.results import DeleteResult, GetDone, KeyValue, LeaseListed, LeaseTimes, Page, PutResult, TxnResult
 from hraft.client.routing.caller import Caller
 from hraft.client.routing.outcomes import decode_write
+from hraft.client.routing.scope import Scope
 from hraft.client.routing.sessions import Sessions
 from hraft.client.routing.timeouts import CLIENT_FIRST_ATTEMPT_SECONDS
 from hraft.client.transactions import Compare, Comparison, Get, Operation, Put, Ttl, to_bytes, to_integer, to_seconds
@@ -66,10 +50,30 @@ class Calls:
     def __init__(self, caller: Caller, sessions: Sessions | None) -> None:
         self._caller = caller
         self._sessions = sessions
+        self._scope = caller.scope
+        #: What `close` still has to do for each lease and mirror, with calls that outlast the end of the client for a moment.
+        self._last_steps: dict[object, Callable[[Calls], Awaitable[object]]] = {}
         #: Watches that may not have begun. They must not miss the next write. A set would have no repeatable order.
         self._new_watches: WeakKeyDictionary[Watch, None] = WeakKeyDictionary()
         #: Describes the holder of a lock in place of the real process, in a simulation.
         self._this_program: Callable[[str], LockHolder] | None = None
+
+    def _scoped(self, scope: Scope) -> Calls:
+        """Return the same methods, with calls that belong to another scope."""
+        calls = Calls.__new__(Calls)
+        calls._caller, calls._sessions, calls._scope = self._caller, self._sessions, scope
+        calls._last_steps, calls._new_watches, calls._this_program = self._last_steps, self._new_watches, self._this_program
+        return calls
+
+    @property
+    def _cluster(self) -> str | None:
+        return self._caller.endpoints.cluster
+
+    def _deadline(self, within_seconds: float | None = None) -> float:
+        return min(self._caller.deadline(within_seconds), self._scope.deadline)
+
+    def _call(self, request: Request, deadline: float | None = None) -> Awaitable[Response]:
+        return self._caller.call(request, self._deadline() if deadline is None else deadline, scope=self._scope)
 
     # --- reading ---------------------------------------------------------------------------------
 
@@ -89,10 +93,7 @@ class Calls:
         """
         earlier = [] if revision is None else [("revision", str(to_integer(revision, "revision")))]
         query = query_of([*freshness(level, max_lag_seconds, min_revision), *earlier])
-        return await self._get(key, query)
-
-    async def _get(self, key: Key, query: str = "", is_patient: bool = False) -> KeyValue | None:
-        response = await self._caller.call(Request("GET", key_path(key), query), is_patient=is_patient)
+        response = await self._call(Request("GET", key_path(key), query))
         try:
             return encoding.read_pair(check_success(response).body)
         except KeyNotFound:
@@ -114,7 +115,7 @@ class Calls:
             return None
 
     async def _remaining_seconds(self, path: str) -> float | None:
-        return encoding.read_remaining_seconds(check_success(await self._caller.call(Request("GET", path))).body)
+        return encoding.read_remaining_seconds(check_success(await self._call(Request("GET", path))).body)
 
     async def get_many(
         self,
@@ -136,20 +137,14 @@ class Calls:
         hraft 0.3, and raises Compacted if the cluster no longer has the revision.
         """
         request = _page_request(prefix, start, end, after, limit, keys_only, level, max_lag_seconds, min_revision, revision)
-        response = check_success(await self._caller.call(request))
+        response = check_success(await self._call(request))
         age = response.headers.get("x-hraft-age-ms", "")
         return encoding.read_page(response.body, int(age) / 1000 if age.isdigit() else None)
-
-    async def _get_range(self, start: bytes, end: bytes, after: Key | None, keys_only: bool, stopped: Latch | None) -> Page:
-        """Return a page of the largest size. With `stopped`, the call is patient until that is set: see `Caller.call`."""
-        request = _page_request(None, start, end, after, limits.PAGE_KEYS_COUNT, keys_only)
-        response = await self._caller.call(request, is_patient=stopped is not None, stopped=stopped)
-        return encoding.read_page(check_success(response).body, None)
 
     async def count(self, prefix: Key | None = None, *, start: Key | None = None, end: Key | None = None) -> int:
         """Return the number of keys."""
         query = query_of([*range_query(prefix, start, end), ("count_only", None)])
-        return encoding.read_page(check_success(await self._caller.call(Request("GET", "/v1/kv", query))).body, None).count
+        return encoding.read_page(check_success(await self._call(Request("GET", "/v1/kv", query))).body, None).count
 
     async def items(self, prefix: Key | None = None, **options: Any) -> AsyncIterator[KeyValue]:
         """Iterate over all keys, with the options of `get_many`. The pages may have different revisions."""
@@ -160,7 +155,7 @@ class Calls:
     async def _pages(self, prefix: Key | None, options: dict[str, Any]) -> AsyncIterator[Iterator[KeyValue]]:
         """Yield the keys of each page. The node prepares the next one while the program reads them."""
         options = {"limit": _ITEMS_PAGE_KEYS_COUNT, **options}
-        response = await self._caller.call(_page_request(prefix, **options))
+        response = await self._call(_page_request(prefix, **options))
         while True:
             pairs, options["after"] = encoding.read_pairs(check_success(response).body)
             if options["after"] is None:
@@ -169,7 +164,7 @@ class Calls:
             request = _page_request(prefix, **options)
             early = await _begin_early(self._caller, request)
             yield pairs
-            response = await early() or await self._caller.call(request)
+            response = await early() or await self._call(request)
 
     # --- writing ---------------------------------------------------------------------------------
 
@@ -221,7 +216,7 @@ class Calls:
 
     async def _increment_by_comparing(self, key: Key, amount: int, ttl_seconds: Ttl | None) -> int:
         """Increment in a cluster with members that run hraft 0.2. Raises Unavailable if others change the key all the time."""
-        deadline = self._caller.deadline()
+        deadline = self._deadline()
         current = await self.get(key)
         while self._caller.driver.seconds() < deadline:
             try:
@@ -311,14 +306,14 @@ class Calls:
         query: list[Pair] = range_query(prefix, start, end) if key is None else [("key", to_bytes(key, "a key"))]
         query += [("prev", None)] if previous else []
         timeouts = self._caller.timeouts.deadline_seconds if reconnect_timeout_seconds is None else reconnect_timeout_seconds
-        watch = Watch(self._caller, query, None if since is None else to_integer(since, "since"), timeouts)
+        watch = Watch(self._caller, self._scope.child(), query, None if since is None else to_integer(since, "since"), timeouts)
         if since is None and not self._caller.driver.is_blocking:  # A blocking watch is marked at once.
             self._new_watches[watch] = None
         return watch
 
     async def lease_times(self, lease: int) -> LeaseTimes:
         """Return the remaining time of a lease, and its keys. Raises LeaseNotFound."""
-        return encoding.read_lease(check_success(await self._caller.call(Request("GET", lease_path(lease)))).body)
+        return encoding.read_lease(check_success(await self._call(Request("GET", lease_path(lease)))).body)
 
     async def leases(self) -> tuple[LeaseListed, ...]:
         """Return all leases."""
@@ -326,7 +321,7 @@ class Calls:
         query: list[Pair] = []
         while True:
             page, following = encoding.read_leases(
-                check_success(await self._caller.call(Request("GET", "/v1/leases", query_of(query)))).body
+                check_success(await self._call(Request("GET", "/v1/leases", query_of(query)))).body
             )
             found += page
             if following is None:
@@ -336,7 +331,7 @@ class Calls:
     async def renew(self, lease: int, within_seconds: float | None = None) -> LeaseTimes:
         """Renew a lease, so that it lives for its whole time to live again. Raises LeaseNotFound."""
         request = Request("POST", f"{lease_path(lease)}/keepalive", body=b"")
-        return encoding.read_lease(check_success(await self._caller.call(request, self._caller.deadline(within_seconds))).body)
+        return encoding.read_lease(check_success(await self._call(request, self._deadline(within_seconds))).body)
 
     async def revoke(self, lease: int, within_seconds: float | None = None) -> DeleteResult:
         """Revoke a lease, and delete its keys. Raises LeaseNotFound."""
@@ -349,14 +344,14 @@ class Calls:
         return check_success(await self._sent(request, within_seconds))
 
     async def _sent(self, request: Request, within_seconds: float | None = None) -> Response:
-        deadline = self._caller.deadline(within_seconds)
+        deadline = self._deadline(within_seconds)
         if self._new_watches:
             for watch in tuple(self._new_watches):
                 await watch._mark()
                 self._new_watches.pop(watch, None)
         if self._sessions is None:
-            return await self._caller.call(replace(request, is_write=True, is_repeatable=False), deadline)
-        return await self._sessions.write(replace(request, is_write=True), deadline)
+            return await self._call(replace(request, is_write=True, is_repeatable=False), deadline)
+        return await self._sessions.write(replace(request, is_write=True), deadline, self._scope)
 
 
 def _page_request(
@@ -396,10 +391,13 @@ async def _begin_early(caller: Caller, request: Request) -> Callable[[], Awaitab
             ended.set()
 
     async def response() -> Response | None:
-        await ended.wait(max(0.0, deadline - caller.driver.seconds()))
+        await caller.scope.pause(deadline - caller.driver.seconds(), ended)
         return responses[0] if responses else None
 
-    caller.driver.start(send)
+    try:
+        caller.driver.start(send)
+    except NoThread:
+        ended.set()
     await ended.wait(0)  # An event loop sends nothing while the program reads.
     return response
 

@@ -47,14 +47,14 @@ class DoubleCaller:
     last_url = "http://a:1"
 
     def __init__(self, *behind: dict[str, Any]) -> None:
-        self.driver = self.closed = self
+        self.driver = self.scope = self
         self.now = 0.0
         self.behind = cycle(behind) if behind else None
 
     def seconds(self) -> float:
         return self.now
 
-    async def wait(self, seconds: float) -> None:
+    async def pause(self, seconds: float) -> None:
         self.now += seconds
 
     async def call_node(self, url: str, request: Request) -> Response:

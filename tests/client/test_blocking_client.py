@@ -15,7 +15,7 @@ from http.client import HTTPResponse
 import pytest
 
 from hraft import BlockingClient, Put, Refused, Unavailable, limits
-from hraft.client.routing.sessions import Sessions
+from hraft.client.routing.sessions import _Session
 from hraft.testing import NodeProcess
 
 
@@ -84,7 +84,7 @@ def test_an_exception_at_any_step_of_a_write_does_not_stop_later_writes(endpoint
     def script() -> None:
         with BlockingClient(endpoint, deadline_seconds=5) as client:
             with monkeypatch.context() as patch, pytest.raises(RuntimeError, match="time is up"):
-                patch.setattr(Sessions, "_done", _raise_time_limit)
+                patch.setattr(_Session, "finish", _raise_time_limit)
                 client.put("a", "0")
             for number in range(limits.DEFAULTS.session_answers_count + 1):
                 client.put("a", str(number))
@@ -150,9 +150,12 @@ def test_an_observation_as_a_block(endpoint, may_block):
         with client.elect("observed").observe() as leaders:
             assert next(leaders) is None
         assert [] == list(leaders)
-        for _ in client.elect("observed").observe():
-            break
-        assert {} == client._wrapped._caller.background_tasks
+        for leader in client.elect("observed").observe():
+            if leader:
+                break
+            lease = client.lease().id
+            client.put(f"observed/leader-{lease:016x}", "me", lease=lease)
+        assert {} == client._wrapped._caller.driver._streams
 
 
 def test_times_to_live_and_pages(endpoint, may_block):

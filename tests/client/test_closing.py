@@ -14,6 +14,7 @@ from aiohttp.resolver import DefaultResolver
 
 from hraft import AsyncioClient, BlockingClient, ClientError, Closed
 from hraft.client.drivers import blocking as blocking_driver
+from hraft.client.drivers.tls import TlsFiles
 
 HALF_A_RESPONSE = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nX-Hraft-Cluster: c\r\n\r\n3\r\nabc\r\n"
 #: More turns of the event loop than a request needs to reach its last wait.
@@ -78,6 +79,6 @@ def test_a_thread_cannot_send_clear_text_while_its_connection_is_closed():
     with socket.create_server(("127.0.0.1", 0)) as listener:
         plain = socket.create_connection(listener.getsockname())
         with ssl.create_default_context().wrap_socket(plain, server_hostname="node", do_handshake_on_connect=False) as secured:
-            connection, driver = SimpleNamespace(sock=secured, close=lambda: None), SimpleNamespace(finished=lambda stream: None)
+            connection, driver = SimpleNamespace(sock=secured), blocking_driver.BlockingDriver(TlsFiles(None, None, None))
             blocking_driver._ResponseStream(driver, "", connection).close()
             assert secured._sslobj is not None

@@ -175,7 +175,7 @@ class WatchTests(ClientTestCase):
         self.cluster.faults.append(self.cluster.say(400, "bad_revision"))
         self.assertEqual("bad_revision", self.fails(Refused, self.client.watch("a", since=99).__anext__()).code)
         self.cluster.faults.extend([lambda received: succeed(Response(404, b"<html>"))] * 3)
-        self.fails(BadResponse, self.client.watch("a", since=0).__anext__())
+        self.fails(BadResponse, self.new_client().watch("a", since=0).__anext__())
 
     def test_a_wait_that_is_cancelled(self) -> None:
         """After a cancelled wait, the watch can be used again, and no change is lost."""
@@ -195,7 +195,7 @@ class WatchTests(ClientTestCase):
         beginning = self.begin(self.client.watch("a").__aenter__())
         beginning.cancel()
         self.failureResultOf(beginning, CancelledError)
-        self.assertEqual(({}, {}), (self.client._caller.background_tasks, self.client._caller.on_timeout))
+        self.assertEqual(({}, {}), (self.client._scope._stops, self.client._caller.on_timeout))
 
     def test_a_reader_with_short_timeouts(self) -> None:
         """A reader that waits for a moment each time does not start the pause between two connections anew."""

@@ -119,7 +119,7 @@ def test_the_public_surface() -> None:
 
 
 #: Types of arguments and results that a program gets, but need not name.
-PRIVATE_TYPES = {"Response"}
+PRIVATE_TYPES = {"JobRun", "Response"}
 #: From the standard library, and Twisted.
 TYPING = {
     *("Any", "AsyncIterator", "Callable", "Deferred", "Iterable", "Iterator", "Mapping", "NoReturn", "Self", "Sequence"),

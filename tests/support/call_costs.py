@@ -50,6 +50,11 @@ async def acquire_and_release(lock):
     await lock.release()
 
 
+async def follow(client):
+    async with client.mirror("a"):
+        await client._scope.pause(0)  # Its watch begins in the background.
+
+
 async def campaign_and_resign(election):
     await election.campaign("me")
     await election.resign()
@@ -100,7 +105,7 @@ ROWS = {
     "Client.delete_range": Row(1, 1, lambda client: client.delete_range("a", "b")),
     "Client.txn": Row(1, 1, lambda client: client.txn([], [Put("a", "1")])),
     "Client.watch": Row(1, 0, lambda client: block(client.watch("a"))),
-    "Client.mirror": Row(2, 0, lambda client: block(client.mirror("a"))),
+    "Client.mirror": Row(2, 0, follow),
     "Mirror.sync": Row(1, 0, Mirror.sync, lambda client: client.mirror("a").__aenter__()),
     "Client.lease": Row(1, 1, a_lease),
     "Client.leases": Row(1, 0, lambda given: given[0].leases(), a_lease_id),

@@ -221,7 +221,9 @@ class FakeCluster:
 
     def apply(self, command: Any) -> Any:
         """Apply a committed command."""
-        return self._apply_line(commands.encode_command(command, FEATURE_LEVEL))
+        result = self._apply_line(commands.encode_command(command, FEATURE_LEVEL))
+        self.clock.advance(0)
+        return result
 
     def _apply_line(self, line: bytes) -> Any:
         self.index += 1
@@ -232,6 +234,7 @@ class FakeCluster:
 
     def advance(self, seconds: float, step: float = 0.5) -> None:
         """Advance the time of the client and of the leases."""
+        self.clock.advance(0)
         while seconds > 0:
             self.clock.advance(min(step, seconds))
             seconds -= step

@@ -13,15 +13,7 @@ import click
 from hraft.cli.duration_options import Seconds
 from hraft.cli.operating.unreached_members import has_quorum, indirect, is_fresh, is_online, statuses_behind, with_contacts
 from hraft.cli.printing import complain, mebibytes, shown
-from hraft.cli.session import (
-    CHECK_ENDPOINTS,
-    UNAVAILABLE,
-    UNKNOWN,
-    Session,
-    listed_urls,
-    pass_session,
-    view_at,
-)
+from hraft.cli.session import CHECK_ENDPOINTS, UNAVAILABLE, UNKNOWN, Session, listed_urls, pass_session, view_at
 from hraft.client.client import Client
 from hraft.client.drivers.blocking import run
 from hraft.client.errors import ClientError, Forbidden, LoginNeeded, Refused
@@ -89,7 +81,7 @@ def status(session: Session, follow: bool, interval_seconds: float) -> None:
             if session.printing.is_terminal and not session.printing.is_json:
                 click.clear()
             _print(session, nodes, clusters)
-            await session.caller.closed.wait(interval_seconds)
+            await session.caller.scope.pause(interval_seconds)
 
     async def once(client: Client) -> tuple[list[dict[str, Any]], set[str]]:
         return await _look(client, session)

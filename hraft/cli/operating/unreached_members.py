@@ -59,7 +59,7 @@ async def with_contacts(
             doubted = {name for name in unreached if name in contacts and contacts[name] >= waited_seconds - _PAUSE_SECONDS}
             if not doubted:
                 break
-        await caller.closed.wait(_PAUSE_SECONDS)
+        await caller.scope.pause(_PAUSE_SECONDS)
     members = (replace(member, last_contact_seconds=None) if member.node_id in doubted else member for member in view.members)
     return replace(view, members=tuple(members))
 

@@ -20,14 +20,18 @@ from hraft.client.drivers.interface import (
     CLOSED_BY_NODE,
     CONNECT_TIMEOUT,
     CONNECT_TIMEOUT_SECONDS,
+    ENDED,
+    ENDLESS,
     IDLE_SECONDS,
     INCOMPLETE,
     NOT_HTTP,
     BackgroundTask,
     Disk,
+    Ending,
     NotSent,
     ResponseLost,
     ResponseStream,
+    Task,
     is_refused_by_tls,
     monotonic_seconds,
     reason_of,
@@ -37,19 +41,19 @@ from hraft.client.drivers.tls import TlsFiles
 
 # Before Python 3.12, asyncio.wait_for loses a cancellation that arrives together with the result.
 if sys.version_info >= (3, 11):
-    timeout: Callable[[float], AbstractAsyncContextManager[object]] = asyncio.timeout
+    timeout: Callable[[float], AbstractAsyncContextManager[Any]] = asyncio.timeout
 
-    def _corrected_timeout(seconds: float) -> AbstractAsyncContextManager[object]:
+    def _corrected_timeout(seconds: float) -> AbstractAsyncContextManager[Any]:
         """Work around cpython#102780: in a task that was cancelled earlier, timeouts raise CancelledError, also aiohttp's."""
         task = asyncio.current_task()
         return _timeout_after_cancellation(task, seconds) if task and task.cancelling() else asyncio.timeout(seconds)
 
     @asynccontextmanager
-    async def _timeout_after_cancellation(task: asyncio.Task[object], seconds: float) -> AsyncIterator[None]:
+    async def _timeout_after_cancellation(task: asyncio.Task[object], seconds: float) -> AsyncIterator[Any]:
         cancellations_count = task.cancelling()
         try:
-            async with asyncio.timeout(seconds):
-                yield
+            async with asyncio.timeout(seconds) as timer:
+                yield timer
         except asyncio.CancelledError as error:
             if 0 < task.cancelling() <= cancellations_count:
                 raise TimeoutError from error
@@ -80,7 +84,7 @@ class AsyncioDriver:
         self._chance = random.Random()
         #: The HTTP session of each event loop, as yielded by the generator that closes it.
         self._sessions: dict[asyncio.AbstractEventLoop, tuple[aiohttp.ClientSession, _Sessions]] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: dict[asyncio.Task[None], Task] = {}
         #: The responses that wait for data. Closing their session would not end that.
         self._reading: set[_ResponseStream] = set()
 
@@ -93,10 +97,17 @@ class AsyncioDriver:
     def latch(self) -> _Latch:
         return _Latch()
 
-    def start(self, task: BackgroundTask) -> None:
-        running = asyncio.ensure_future(task())
-        self._tasks.add(running)
-        running.add_done_callback(self._tasks.discard)
+    def start(self, task: BackgroundTask, delay_seconds: float = 0.0) -> None:
+        if delay_seconds:
+            asyncio.get_running_loop().call_later(delay_seconds, self.start, task)
+            return
+        started = Task(task)
+        running = asyncio.ensure_future(started.run())
+        self._tasks[running] = started
+        running.add_done_callback(self._tasks.pop)
+
+    def shielded(self, work: Callable[[], object], timeout_seconds: float) -> None:
+        work()
 
     async def in_thread(self, work: Callable[[], T]) -> T:
         return await asyncio.shield(asyncio.get_running_loop().run_in_executor(None, work))
@@ -106,7 +117,13 @@ class AsyncioDriver:
         await asyncio.sleep(0)
 
     async def send(
-        self, method: str, url: str, headers: Mapping[str, str], body: bytes | None, timeout_seconds: float
+        self,
+        method: str,
+        url: str,
+        headers: Mapping[str, str],
+        body: bytes | None,
+        timeout_seconds: float,
+        scope: Ending = ENDLESS,
     ) -> ResponseStream:
         loop = _loop_of_task()
         session = self._sessions[loop][0] if loop in self._sessions else await self._new_session(loop)
@@ -120,13 +137,18 @@ class AsyncioDriver:
             # Less than the whole timeout, to tell an unreachable node from one that does not respond. It includes DNS.
             timeout=_connect_timeout(min(CONNECT_TIMEOUT_SECONDS, int(timeout_seconds * 900 + 1) / 1000)),
         )
+
+        def stop() -> None:
+            _call_in(loop, partial(_expire, timer))
+
         try:
-            async with timeout(timeout_seconds):
+            async with timeout(timeout_seconds) as timer:
+                scope.add(stop)
                 return _ResponseStream(await request, loop, self._reading)
         except asyncio.CancelledError:
             # Closing a session cancels its look-ups. Python 3.10 cannot tell that from a cancellation of the task.
             if sys.version_info >= (3, 11) and session.closed and (task := asyncio.current_task()) and not task.cancelling():
-                raise ResponseLost("the client was closed") from None
+                raise ResponseLost(ENDED) from None
             raise
         except aiohttp.ConnectionTimeoutError as error:
             raise NotSent(CONNECT_TIMEOUT, has_timed_out=True) from error
@@ -138,6 +160,8 @@ class AsyncioDriver:
             raise ResponseLost(NOT_HTTP) from error
         except aiohttp.ClientError as error:
             raise ResponseLost(reason_of(error)) from error
+        finally:
+            scope.discard(stop)
 
     def close_idle_connections(self) -> None:
         for loop, (session, _) in tuple(self._sessions.items()):
@@ -145,7 +169,7 @@ class AsyncioDriver:
                 _call_in(loop, session.connector.close_idle_connections)
 
     async def close(self) -> None:
-        loop, tasks = _running_loop(), tuple(self._tasks)
+        loop, tasks = _running_loop(), [running for running, task in self._tasks.copy().items() if not task.is_spared]
         for task in tasks:  # After its first step: a task that is cancelled before that would not run its `finally`.
             with suppress(RuntimeError):  # The loop is closed.
                 task.get_loop().call_soon_threadsafe(task.cancel)
@@ -211,6 +235,11 @@ class _Connector(aiohttp.TCPConnector):
         if hasattr(connection.transport, "max_size"):  # Only asyncio's own transports have it.
             connection.transport.max_size = _READ_BYTES  # type: ignore[union-attr]
         return connection
+
+
+def _expire(timer: Any) -> None:
+    with suppress(RuntimeError):  # Its block has ended.
+        (timer.reschedule if sys.version_info >= (3, 11) else timer.update)(0)
 
 
 @lru_cache(16)

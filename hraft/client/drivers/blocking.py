@@ -2,20 +2,27 @@
 
 Its methods block instead of suspending, so a coroutine runs to its end in one step. A background task, such as the renewal of a
 lease, is a daemon thread.
+
+An exception or a call of a signal handler can arrive between any two steps in a thread of the program. So nothing here has a lock
+that it could find held, and a connection is only closed by the thread that uses it: others shut its socket down.
 """
 
 from __future__ import annotations
 
+import _thread
 import codecs
 import http.client
+import os
 import random
 import select
 import socket
 import ssl
+import sys
 import threading
 import time
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager, nullcontext, suppress
+from functools import partial
 from time import sleep
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
@@ -27,12 +34,17 @@ from hraft.client.drivers.interface import (
     CLOSED_BY_NODE,
     CONNECT_TIMEOUT,
     CONNECT_TIMEOUT_SECONDS,
+    ENDED,
+    ENDLESS,
     IDLE_SECONDS,
     INCOMPLETE,
+    LONGEST_WAIT_SECONDS,
     NOT_HTTP,
     BackgroundTask,
     Disk,
+    Ending,
     NoResponse,
+    NoThread,
     NotSent,
     ResponseLost,
     ResponseStream,
@@ -60,6 +72,29 @@ def run(call: Coroutine[Any, Any, T]) -> T:
     raise RuntimeError("a coroutine of the blocking client was suspended")
 
 
+def _start_thread(work: Callable[[], None], name: str) -> None:
+    """Start a daemon thread in one step. Raises NoThread.
+
+    `Thread.start` waits for the new thread. An exception can arrive in that wait, and under gevent it runs other greenlets, even
+    between a fork and its exec. So a bare thread does that.
+    """
+
+    def start() -> None:
+        try:
+            threading.Thread(target=work, name=name, daemon=True).start()
+        except RuntimeError:  # This thread is the last one that the process can have.
+            work()
+
+    if sys.is_finalizing():
+        raise NoThread("the interpreter is ending")
+    try:
+        _thread.start_new_thread(start, ())
+    except RuntimeError as error:
+        if "new thread" not in str(error):  # It is from a signal handler.
+            raise
+        raise NoThread(*error.args) from None
+
+
 class BlockingDriver:
     """The I/O of the client with sockets and threads. Its methods never suspend a coroutine."""
 
@@ -79,6 +114,7 @@ class BlockingDriver:
         #: Look-ups whose result nobody has taken. A slow one outlasts its attempt, and serves a later one.
         self._lookups: dict[str, _Lookup] = {}
         self._chance = random.Random()
+        self.process_id = os.getpid()
 
     def seconds(self) -> float:
         return monotonic_seconds()
@@ -91,9 +127,33 @@ class BlockingDriver:
     def latch(self) -> _Latch:
         return _Latch()
 
-    def start(self, task: BackgroundTask) -> None:
+    def start(self, task: BackgroundTask, delay_seconds: float = 0.0) -> None:
         prepare_for_threads()
-        threading.Thread(target=lambda: run(task()), name="hraft-client", daemon=True).start()
+
+        def work() -> None:
+            if delay_seconds:
+                sleep(delay_seconds)
+            run(task())
+
+        _start_thread(work, "hraft-client")
+
+    def shielded(self, work: Callable[[], object], timeout_seconds: float) -> None:
+        done, errors = _Latch(), list[BaseException]()
+
+        async def task() -> None:
+            try:
+                work()
+            except BaseException as error:
+                errors.append(error)
+            done.set()
+
+        try:
+            self.start(task)
+        except NoThread:
+            run(task())
+        run(done.wait(timeout_seconds))
+        if errors:
+            raise errors.pop()
 
     async def in_thread(self, work: Callable[[], T]) -> T:
         return work()
@@ -102,17 +162,27 @@ class BlockingDriver:
         sleep(0)  # Releases the interpreter lock.
 
     async def send(
-        self, method: str, url: str, headers: Mapping[str, str], body: bytes | None, timeout_seconds: float
+        self,
+        method: str,
+        url: str,
+        headers: Mapping[str, str],
+        body: bytes | None,
+        timeout_seconds: float,
+        scope: Ending = ENDLESS,
     ) -> ResponseStream:
         parts = urlsplit(url)
         origin = f"{parts.scheme}://{parts.netloc}"
         idle = self._idle_connection(origin)
-        connection = idle or self._connect(parts.scheme, parts.netloc, timeout_seconds)
+        connection = idle or self._connect(parts.scheme, parts.netloc, timeout_seconds, scope)
         stream = _ResponseStream(self, origin, connection)
         self._streams[id(stream)] = ref(stream)
-        # With TLS 1.3, the end of the handshake arrives with the first response.
-        with delaying_forks(NETWORK_SECONDS) if idle is None and parts.scheme == "https" else _NO_DELAY:
-            stream.send(method, url[len(origin) :], headers, body, timeout_seconds)
+        try:
+            scope.add(stream.close)
+            # With TLS 1.3, the end of the handshake arrives with the first response.
+            with delaying_forks(NETWORK_SECONDS) if idle is None and parts.scheme == "https" else _NO_DELAY:
+                stream.send(method, url[len(origin) :], headers, body, timeout_seconds)
+        finally:
+            scope.discard(stream.close)
         return stream
 
     async def close(self) -> None:
@@ -127,9 +197,13 @@ class BlockingDriver:
                 while True:
                     connections.pop()[0].close()
 
+    def forget(self, stream: _ResponseStream) -> bool:
+        """Return True to the first thread that calls this for a response."""
+        return self._streams.pop(id(stream), None) is not None
+
     def finished(self, stream: _ResponseStream) -> None:
         """Keep the connection of a finished response for the next request, unless it is closed."""
-        self._streams.pop(id(stream), None)
+        self.forget(stream)
         if stream.connection.sock is not None:
             self._idle.setdefault(stream.origin, []).append((stream.connection, self.seconds()))
 
@@ -145,7 +219,7 @@ class BlockingDriver:
             connection.close()
         return None
 
-    def _connect(self, scheme: str, netloc: str, timeout_seconds: float) -> http.client.HTTPConnection:
+    def _connect(self, scheme: str, netloc: str, timeout_seconds: float, scope: Ending) -> http.client.HTTPConnection:
         seconds = min(CONNECT_TIMEOUT_SECONDS, timeout_seconds)
         connection = (
             http.client.HTTPSConnection(netloc, timeout=seconds, context=self._files.context())
@@ -155,11 +229,14 @@ class BlockingDriver:
         connection.auto_open = 0  # It would connect again by itself if another thread closes it.
         expires_at = self.seconds() + seconds
         try:
-            connection.sock = self._open_socket(connection.host, connection.port, expires_at)
+            connection.sock = self._open_socket(connection.host, connection.port, expires_at, scope)
             if scheme == "https":  # Certificates have names without the dot of the root.
                 context = self._files.context()
                 with delaying_forks(NETWORK_SECONDS):
-                    connection.sock = context.wrap_socket(connection.sock, server_hostname=connection.host.rstrip("."))
+                    connection.sock = context.wrap_socket(
+                        connection.sock, server_hostname=connection.host.rstrip("."), do_handshake_on_connect=False
+                    )
+                    _set_up(connection.sock, connection.sock.do_handshake, scope)
         except BaseException as error:
             connection.close()
             if not _is_network_error(error, expires_at):
@@ -169,10 +246,10 @@ class BlockingDriver:
             raise NotSent(reason_of(error)) from error
         return connection
 
-    def _open_socket(self, host: str, port: int, expires_at: float) -> socket.socket:
+    def _open_socket(self, host: str, port: int, expires_at: float, scope: Ending) -> socket.socket:
         """Connect to the first address of a host that accepts. Raises OSError."""
         lookup = self._lookups.get(host) or self._lookups.setdefault(host, _Lookup(host))
-        if not lookup.done.wait(expires_at - self.seconds()):
+        if not lookup.wait(expires_at - self.seconds(), scope):
             raise TimeoutError
         self._lookups.pop(host, None)
         error: OSError = socket.gaierror(socket.EAI_NONAME, host)
@@ -180,7 +257,7 @@ class BlockingDriver:
             remaining_seconds = max(0.001, expires_at - self.seconds())
             began_at, share_seconds = self.seconds(), remaining_seconds / (len(lookup.addresses) - tried_count)
             try:
-                opened = _connected_socket(address, port, share_seconds)
+                opened = _connected_socket(address, port, share_seconds, scope)
             except OSError as failure:
                 if not _is_network_error(failure, began_at + share_seconds):
                     raise
@@ -192,18 +269,66 @@ class BlockingDriver:
         raise error
 
 
-def _connected_socket(address: str, port: int, timeout_seconds: float) -> socket.socket:
+def _connected_socket(address: str, port: int, timeout_seconds: float, scope: Ending) -> socket.socket:
     """Like `socket.create_connection`, but a fork waits for the look-up, which takes locks even for an address."""
     with delaying_forks(NETWORK_SECONDS):
         family, kind, protocol, _, target = socket.getaddrinfo(address, port, type=socket.SOCK_STREAM)[0]
     opened = socket.socket(family, kind, protocol)
     try:
         opened.settimeout(timeout_seconds)
-        opened.connect(target)
+        _set_up(opened, partial(opened.connect, target), scope)
     except BaseException:
         opened.close()
         raise
     return opened
+
+
+#: The sockets that this process has opened. Not a WeakSet, in whose callbacks an exception of a signal handler would be lost.
+_sockets: set[ref[socket.socket]] = set()
+
+
+def _set_up(opened: socket.socket, step: Callable[[], object], scope: Ending) -> None:
+    """Connect a new socket, or make its handshake, until the scope ends."""
+
+    def stop() -> None:
+        stops.append(True)
+        _shut_down(opened)
+
+    stops: list[bool] = []
+    _sockets.add(ref(opened, _sockets.discard))
+    try:
+        scope.add(stop)
+        if not stops:
+            step()
+    finally:
+        scope.discard(stop)
+    if stops:
+        raise NotSent(ENDED)
+
+
+def _shut_down(opened: socket.socket) -> None:
+    """End each wait for a socket, in any thread. The method of a TLS socket would let that thread go on without TLS."""
+    plain: Any = super(ssl.SSLSocket, opened) if isinstance(opened, ssl.SSLSocket) else opened
+    try:
+        plain.shutdown(socket.SHUT_RDWR)
+    except OSError as error:
+        if error.errno is None:  # It is from a signal handler.
+            raise
+
+
+def _leave_sockets_to_parent() -> None:
+    """Put an ended connection in the place of each inherited one. Unlike threads, greenlets go on in a child process."""
+    inherited = [opened for reference in _sockets.copy() if (opened := reference()) is not None and opened.fileno() >= 0]
+    _sockets.clear()
+    if inherited:
+        ended, other_end = socket.socketpair()
+        with ended, other_end:
+            for opened in inherited:
+                os.dup2(ended.fileno(), opened.fileno(), inheritable=False)
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_leave_sockets_to_parent)
 
 
 class _Lookup:
@@ -211,20 +336,34 @@ class _Lookup:
 
     def __init__(self, host: str) -> None:
         self.addresses: list[str] = []
-        self.done = threading.Event()
+        self._is_done = False
+        self._waiting: list[_Latch] = []
         if ":" in host or host.replace(".", "").isdecimal():  # An address, which may have a scope.
             self.addresses = [host]
-            self.done.set()
+            self._is_done = True
             return
         try:
-            threading.Thread(target=self._run, args=(host,), name="hraft-lookup", daemon=True).start()
-        except RuntimeError:  # The interpreter is ending, or has too many threads.
+            _start_thread(partial(self._run, host), "hraft-lookup")
+        except NoThread:
             self._run(host)
 
     def _run(self, host: str) -> None:
         with suppress(OSError, UnicodeError), delaying_forks(NETWORK_SECONDS):
             self.addresses = [str(found[4][0]) for found in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
-        self.done.set()
+        self._is_done = True
+        for woken in self._waiting:
+            woken.set()
+
+    def wait(self, timeout_seconds: float, scope: Ending) -> bool:
+        """Return whether the look-up has ended before the timeout and the scope."""
+        self._waiting.append(woken := _Latch())
+        if not self._is_done:
+            try:
+                scope.add(woken.set)
+                run(woken.wait(timeout_seconds))
+            finally:
+                scope.discard(woken.set)
+        return self._is_done
 
 
 def _has_ended(connection: http.client.HTTPConnection) -> bool:
@@ -266,7 +405,10 @@ class _ResponseStream:
         self.connection = connection
         self._driver = driver
         self._socket = connection.sock
-        self._is_done = self._is_cut_off = False
+        self._response: http.client.HTTPResponse | None = None
+        #: False from `read` at the end of the body, and True from `close`. The first one says whether the stream is cut off.
+        self._ends: list[bool] = []
+        self._is_in_use = False
 
     def send(self, method: str, target: str, headers: Mapping[str, str], body: bytes | None, timeout_seconds: float) -> None:
         """Send the request, and wait for the headers of the response."""
@@ -284,9 +426,8 @@ class _ResponseStream:
         self.headers = {name.lower(): value for name, value in self._response.headers.raw_items()}
 
     async def read(self, timeout_seconds: float) -> bytes:
-        if self._is_cut_off:
-            raise ResponseLost("the client was closed")
-        if self._is_done:
+        assert self._response is not None
+        if self._ends and not self._ends[0]:
             return b""
         with self._errors(f"no data for {timeout_seconds:.3g} s", timeout_seconds):
             # With "Connection: close", newer Pythons close the socket together with the last byte (cpython#113199).
@@ -295,38 +436,44 @@ class _ResponseStream:
                 self._socket.settimeout(timeout_seconds)
             data = self._response.read1(_PIECE_BYTES)
             missing_bytes = self._response.length  # None without a Content-Length.
-            if self._is_cut_off or (missing_bytes and not data):
+            if missing_bytes and not data:
                 raise http.client.IncompleteRead(b"", missing_bytes)
         if not data or missing_bytes == 0:
-            self._is_done = True
+            self._ends.append(False)
+            if self._ends[0]:
+                raise ResponseLost(INCOMPLETE)
             self._response.close()
             self._driver.finished(self)
         return data
 
     def close(self) -> None:
-        if not self._is_done:
-            self._is_cut_off = self._is_done = True
-            with suppress(OSError, AttributeError):
-                # This ends a `read` in another thread. The method of a TLS socket would let that thread go on without TLS.
-                plain: Any = super(ssl.SSLSocket, self._socket) if isinstance(self._socket, ssl.SSLSocket) else self._socket
-                plain.shutdown(socket.SHUT_RDWR)
-            self.connection.close()
-            self._driver.finished(self)
+        self._ends.append(True)
+        if self._ends[0] and self._driver.process_id == os.getpid():
+            _shut_down(self._socket)
+            if not self._is_in_use and self._driver.forget(self):
+                if self._response is not None:
+                    self._response.close()
+                self.connection.close()
 
     @contextmanager
     def _errors(self, timeout: str, timeout_seconds: float, kind: type[NoResponse] = ResponseLost) -> Iterator[None]:
         """Close the connection after an exception, and raise those of the network as this kind of NoResponse."""
         expires_at = monotonic_seconds() + timeout_seconds
         try:
+            self._is_in_use = True
+            if self._ends:
+                raise kind(ENDED)
             yield
+            self._is_in_use = False
+            if self._ends:
+                self.close()
         except BaseException as error:
-            # A connection that another thread closes raises ValueError or AttributeError, depending on the moment.
-            was_closed = self._is_done or self._socket is None or self._socket.fileno() < 0
+            self._is_in_use = False
             self.close()
             cause = error.__context__ if isinstance(error, http.client.IncompleteRead) else None
             if isinstance(cause, ValueError) and "invalid literal for int()" not in str(cause):
                 raise cause from None  # http.client takes any ValueError for a malformed chunk, also one of the program.
-            if not _is_network_error(error, expires_at) and not (was_closed and isinstance(error, ValueError | AttributeError)):
+            if not _is_network_error(error, expires_at):
                 raise
             if isinstance(error, TimeoutError):
                 raise kind(timeout, has_timed_out=True) from error
@@ -352,8 +499,11 @@ class _Latch:
     def set(self) -> None:
         self._is_set = True
         for waiting in self._waiting.copy():
-            with suppress(RuntimeError):  # Another thread has released it.
+            try:
                 waiting.release()
+            except RuntimeError as error:  # Another thread has released it, unless this is from a signal handler.
+                if "release" not in str(error):
+                    raise
 
     async def wait(self, timeout_seconds: float) -> None:
         waiting = threading.Lock()
@@ -361,6 +511,6 @@ class _Latch:
         self._waiting.append(waiting)
         try:
             if not self._is_set and timeout_seconds > 0:
-                waiting.acquire(timeout=timeout_seconds)
+                waiting.acquire(timeout=min(timeout_seconds, LONGEST_WAIT_SECONDS))
         finally:
             self._waiting.remove(waiting)

@@ -1,17 +1,20 @@
-"""Keeps a fork from copying the work of a client's thread half done.
+"""Keeps a fork from copying the work of a client's thread half done, and the exit from ending it in the middle.
 
 A child has only the thread that has forked. What another one was doing stays as it was: a module is half imported, or a lock of
 the C library, of OpenSSL or of stderr is held for ever. So what can be foreseen is done before the first thread starts, and a
 fork waits for the rest. This module has no lock, because a child would inherit that, too.
+
+At its exit, Python ends the threads wherever they are. Compiled code, such as that of pydantic, then crashes the process.
 """
 
 from __future__ import annotations
 
+import atexit
 import os
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from functools import cache
 from importlib import import_module
 from time import monotonic, sleep
@@ -20,6 +23,8 @@ from time import monotonic, sleep
 NETWORK_SECONDS = 1.0
 #: How long it waits for other work, which may include code of the program, and for all work together.
 _WORK_SECONDS = 10.0
+#: How long the exit waits for a callback of the program, which may never return.
+_CALLBACK_SECONDS = 2.0
 _LOOK_SECONDS = 0.001
 #: For the log, and what it imports when it first formats a traceback.
 _MODULES = ("logging", "ast", "tokenize", "unicodedata", *(("_suggestions",) if sys.version_info >= (3, 13) else ()))
@@ -27,6 +32,8 @@ _MODULES = ("logging", "ast", "tokenize", "unicodedata", *(("_suggestions",) if 
 #: The thread of each piece of work, when it began, and how long a fork waits for it.
 _work: dict[object, tuple[int, float, float]] = {}
 _forking_threads: set[int] = set()
+#: The thread that ends the interpreter. From then on, no other one begins any work.
+_exiting_threads: set[int] = set()
 
 
 @cache
@@ -45,13 +52,43 @@ def delaying_forks(longest_seconds: float = _WORK_SECONDS) -> Iterator[None]:
     try:
         # Each side announces itself before it looks for the other one, so at least one of them notices.
         _work[piece] = thread, monotonic(), longest_seconds
-        while _forking_threads and thread not in _forking_threads:
+        while (_forking_threads or _exiting_threads) and _must_wait(thread, longest_seconds):
             _work.pop(piece, None)
             sleep(_LOOK_SECONDS)
             _work[piece] = thread, monotonic(), longest_seconds
         yield
     finally:
         _work.pop(piece, None)
+
+
+def delaying_exit() -> AbstractContextManager[None]:
+    """Let the exit wait for the end of the block, but no fork."""
+    return delaying_forks(0.0)
+
+
+def _must_wait(thread: int, longest_seconds: float) -> bool:
+    if _exiting_threads:  # Work within other work goes on, because the exit waits for the outer one.
+        return thread not in _exiting_threads and [each for each, _, _ in _work.copy().values()].count(thread) == 1
+    return longest_seconds > 0 and thread not in _forking_threads
+
+
+class _Exit:
+    """Waits after all hooks of `atexit`, when Python lets go of them. Hooks of the program may still need the threads."""
+
+    _is_due = False
+
+    def announce(self) -> None:
+        self._is_due = True
+
+    def __del__(self) -> None:
+        if self._is_due:
+            own, began_at = threading.get_ident(), monotonic()
+            _exiting_threads.add(own)
+            while any(
+                thread != own and monotonic() < (min(at, began_at) + seconds if seconds else began_at + _CALLBACK_SECONDS)
+                for thread, at, seconds in _work.copy().values()
+            ):
+                sleep(_LOOK_SECONDS)
 
 
 def _before_fork() -> None:
@@ -84,3 +121,4 @@ def _register_hooks() -> None:
 
 
 _register_hooks()
+atexit.register(_Exit().announce)

@@ -11,6 +11,7 @@ import socket
 import sys
 import time
 from collections.abc import Callable, Coroutine, Mapping
+from contextvars import ContextVar
 from typing import Any, Protocol, TypeAlias, TypeVar
 
 from hraft import limits
@@ -22,6 +23,8 @@ T = TypeVar("T")
 CONNECT_TIMEOUT_SECONDS = 3.0
 #: Well below the node's timeout for idle connections: otherwise a request could be sent on a connection that the node is closing.
 IDLE_SECONDS = limits.IDLE_CONNECTION_TIMEOUT_SECONDS / 2
+#: The timeouts of the operating system cannot be infinite, so a longer wait takes several of these.
+LONGEST_WAIT_SECONDS = 86_400.0
 
 
 def monotonic_seconds() -> float:
@@ -48,12 +51,36 @@ class ResponseLost(NoResponse):
     """The request was sent, at least in part. The node may have executed it."""
 
 
+class NoThread(RuntimeError):
+    """The process has too many threads, or the interpreter is ending."""
+
+
+class Ending(Protocol):
+    """What a driver knows of a `hraft.client.routing.scope.Scope`."""
+
+    def add(self, stop: Callable[[], object]) -> None:
+        """Call `stop` at the end, in any thread, or now if that is past."""
+
+    def discard(self, stop: Callable[[], object]) -> None: ...
+
+
+class _Endless:
+    def add(self, stop: Callable[[], object]) -> None:
+        pass
+
+    discard = add
+
+
+ENDLESS: Ending = _Endless()
+
+
 class Latch(Protocol):
     """A flag that stays set and can be waited for, like threading.Event."""
 
     def is_set(self) -> bool: ...
 
-    def set(self) -> None: ...
+    def set(self) -> None:
+        """Set the flag. Those who wait continue later, and never within this call."""
 
     async def wait(self, timeout_seconds: float) -> None:
         """Wait until the latch is set, but not longer than the timeout."""
@@ -86,6 +113,28 @@ class Disk(Protocol):
 BackgroundTask: TypeAlias = Callable[[], Coroutine[Any, Any, None]]
 
 
+class Task:
+    """A background task of an event loop. Closing the driver cancels it, unless its callback of the program does that itself."""
+
+    def __init__(self, work: BackgroundTask) -> None:
+        self._work = work
+        self.is_spared = False
+
+    async def run(self) -> None:
+        _running_task.set(self)
+        await self._work()
+
+
+#: Tasks that a callback starts inherit this, as in `asyncio.wait_for(client.close(), 5)`.
+_running_task: ContextVar[Task | None] = ContextVar("hraft task", default=None)
+
+
+def spare_running_task() -> None:
+    """Let the background task that calls this, if any, outlive its driver."""
+    if (task := _running_task.get()) is not None:
+        task.is_spared = True
+
+
 class Driver(Protocol):
     """What the client needs from the program that it runs in."""
 
@@ -105,8 +154,11 @@ class Driver(Protocol):
     def latch(self) -> Latch:
         """Return a new latch."""
 
-    def start(self, task: BackgroundTask) -> None:
-        """Run a coroutine in the background. `close` stops it."""
+    def start(self, task: BackgroundTask, delay_seconds: float = 0.0) -> None:
+        """Run a coroutine in the background, without waiting for it to begin. `close` stops it. Raises NoThread."""
+
+    def shielded(self, work: Callable[[], object], timeout_seconds: float) -> None:
+        """Call a function where no exception of the program can interrupt it. If that is another thread, wait at most so long."""
 
     async def in_thread(self, work: Callable[[], T]) -> T:
         """Return the result of a function that blocks, without blocking an event loop. A cancellation does not stop it."""
@@ -115,12 +167,18 @@ class Driver(Protocol):
         """Let the other tasks or threads that are ready take a step."""
 
     async def send(
-        self, method: str, url: str, headers: Mapping[str, str], body: bytes | None, timeout_seconds: float
+        self,
+        method: str,
+        url: str,
+        headers: Mapping[str, str],
+        body: bytes | None,
+        timeout_seconds: float,
+        scope: Ending = ENDLESS,
     ) -> ResponseStream:
         """Send an HTTP request once, and return the response when its headers have arrived.
 
         `url` is percent-encoded and must not be normalized, because keys can contain any bytes. Redirects are not followed.
-        Raises NotSent, ResponseLost.
+        Raises NotSent or ResponseLost, at the latest when the scope ends.
         """
 
     def close_idle_connections(self) -> None:
@@ -132,6 +190,7 @@ class Driver(Protocol):
 
 #: Reasons that the libraries of the drivers report in different words.
 CLOSED_BY_NODE = "the node closed the connection"
+ENDED = "the client has ended the request"
 UNKNOWN_HOST = "the name of the host cannot be resolved"
 CONNECT_TIMEOUT = "timeout while connecting"
 INCOMPLETE = "the connection ended in the middle of the response"
@@ -171,5 +230,7 @@ def in_asyncio_task() -> bool:
     asyncio = sys.modules.get("asyncio")
     try:
         return asyncio is not None and asyncio.current_task() is not None
-    except RuntimeError:  # There is no running event loop.
+    except RuntimeError as error:
+        if "event loop" not in str(error):  # It is from a signal handler.
+            raise
         return False

@@ -13,7 +13,7 @@ from hyperlink import URL
 from treq.client import HTTPClient
 from twisted.internet import error as network
 from twisted.internet.defer import CancelledError, Deferred, succeed
-from twisted.internet.interfaces import IConsumer, IPushProducer, IReactorTime, IStreamClientEndpoint
+from twisted.internet.interfaces import IConsumer, IDelayedCall, IPushProducer, IReactorTime, IStreamClientEndpoint
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
@@ -31,16 +31,20 @@ from hraft.client.drivers.interface import (
     CLOSED_BY_NODE,
     CONNECT_TIMEOUT,
     CONNECT_TIMEOUT_SECONDS,
+    ENDED,
+    ENDLESS,
     IDLE_SECONDS,
     INCOMPLETE,
     NOT_HTTP,
     UNKNOWN_HOST,
     BackgroundTask,
     Disk,
+    Ending,
     NoResponse,
     NotSent,
     ResponseLost,
     ResponseStream,
+    Task,
     in_asyncio_task,
     monotonic_seconds,
     response_timeout,
@@ -54,7 +58,7 @@ from hraft.net.tls_connection import SecuredEndpoint
 
 T = TypeVar("T")
 
-_log = Logger()
+_log = Logger(namespace="hraft.client.twisted_client")
 #: Idle connections that are kept. With more concurrent calls than this, most of them open a new one.
 _CONNECTIONS_COUNT = 256
 #: A response with this much unread data stops reading from its node.
@@ -118,8 +122,8 @@ class TwistedDriver:
         self._reactor = reactor
         self._http_client = http_client
         self._pool = pool
-        self._tasks: set[Deferred[None]] = set()
-        self._requests: set[Deferred[Any]] = set()
+        self._tasks: dict[Deferred[None], Task] = {}
+        self._scheduled: dict[Task, IDelayedCall] = {}
         self._streams: WeakSet[_ResponseStream] = WeakSet()
         # The clock of a reactor is the wall clock, unless the program has changed that.
         self.seconds = seconds
@@ -128,16 +132,25 @@ class TwistedDriver:
     def latch(self) -> _Latch:
         return _Latch(self._reactor)
 
-    def start(self, task: BackgroundTask) -> None:
-        running = Deferred.fromCoroutine(task())
-        self._tasks.add(running)
+    def start(self, task: BackgroundTask, delay_seconds: float = 0.0) -> None:
+        started = Task(task)
+        self._scheduled[started] = self._reactor.callLater(delay_seconds, self._begin, started)
+
+    def _begin(self, task: Task) -> None:
+        if (timer := self._scheduled.pop(task)).active():
+            timer.cancel()
+        running = Deferred.fromCoroutine(task.run())
+        self._tasks[running] = task
 
         def finished(result: object) -> None:
-            self._tasks.discard(running)
+            del self._tasks[running]
             if isinstance(result, Failure) and not result.check(CancelledError):
                 _log.failure("unexpected error in a background task of the client", result)
 
         running.addBoth(finished)
+
+    def shielded(self, work: Callable[[], object], timeout_seconds: float) -> None:
+        work()
 
     async def in_thread(self, work: Callable[[], T]) -> T:
         if not getattr(self._reactor, "running", False):  # It would not deliver the result.
@@ -159,7 +172,13 @@ class TwistedDriver:
         await _result_of(deferLater(self._reactor, 0))
 
     async def send(
-        self, method: str, url: str, headers: Mapping[str, str], body: bytes | None, timeout_seconds: float
+        self,
+        method: str,
+        url: str,
+        headers: Mapping[str, str],
+        body: bytes | None,
+        timeout_seconds: float,
+        scope: Ending = ENDLESS,
     ) -> ResponseStream:
         runs_here = self._reactor.running and isInIOThread() if hasattr(self._reactor, "running") else True
         if in_asyncio_task() and not runs_here:
@@ -173,10 +192,19 @@ class TwistedDriver:
             unbuffered=True,
             reactor=self._reactor,
         )
-        self._requests.add(requested)
+
+        # Some Deferreds of an agent fail with CancelledError when they are cancelled, which the program has not asked for.
+        def stop() -> None:
+            stops.append(True)
+            requested.cancel()
+
+        stops: list[bool] = []
         try:
+            scope.add(stop)
             response = await with_timeout(self._reactor, timeout_seconds, requested)
         except CancelledError:
+            if stops:
+                raise ResponseLost(ENDED) from None
             raise
         except TimedOut as error:
             kind = _kind_of(error.__cause__)
@@ -187,7 +215,7 @@ class TwistedDriver:
         except Exception as error:
             raise _kind_of(error)(_describe(error)) from error
         finally:
-            self._requests.discard(requested)
+            scope.discard(stop)
         stream = _ResponseStream(self._reactor, response)
         self._streams.add(stream)
         return stream
@@ -197,15 +225,17 @@ class TwistedDriver:
             self._pool.closeCachedConnections()
 
     async def close(self) -> None:
-        for task in tuple(self._tasks):
-            task.cancel()
-        for requested in tuple(self._requests):
-            requested.cancel()
+        while self._scheduled:  # A task that is cancelled before its first step would not run its `finally`.
+            self._begin(next(iter(self._scheduled)))
+        for running, task in tuple(self._tasks.items()):
+            if not task.is_spared:
+                running.cancel()
         for stream in tuple(self._streams):
             stream.close()
         if self._pool is not None:
             await _result_of(self._pool.closeCachedConnections())
-            await _result_of(deferLater(self._reactor, 0))  # Aborted connections end in the next iteration of the reactor.
+            for _ in range(2):  # Closed connections end when the reactor next looks at its sockets, which is between these.
+                await self.let_others_run()
 
 
 class _Url(URL):
@@ -387,25 +417,25 @@ class _Latch:
     def __init__(self, clock: IReactorTime) -> None:
         self._clock = clock
         self._is_set = False
-        self._waiting: set[Deferred[None]] = set()
+        self._timers: dict[Deferred[None], IDelayedCall] = {}
 
     def is_set(self) -> bool:
         return self._is_set
 
     def set(self) -> None:
         self._is_set = True
-        waiting, self._waiting = self._waiting, set()
-        for each in waiting:
-            each.callback(None)
+        for woken, timer in self._timers.items():
+            if timer.active():
+                timer.cancel()
+                self._timers[woken] = self._clock.callLater(0, woken.callback, None)
 
     async def wait(self, timeout_seconds: float) -> None:
         if self._is_set:
             return
-        waiting: Deferred[None] = Deferred()
-        self._waiting.add(waiting)
+        woken: Deferred[None] = Deferred()
+        self._timers[woken] = self._clock.callLater(max(0.0, timeout_seconds), woken.callback, None)
         try:
-            await with_timeout(self._clock, timeout_seconds, waiting)
-        except TimedOut:
-            pass
+            await _result_of(woken)
         finally:
-            self._waiting.discard(waiting)
+            if (timer := self._timers.pop(woken)).active():
+                timer.cancel()

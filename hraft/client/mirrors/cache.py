@@ -21,7 +21,7 @@ from hraft.client.errors import ClientError
 from hraft.client.mirrors import cache_format
 from hraft.client.mirrors.cache_format import Header, UnusableCache
 from hraft.client.results import KeyValue
-from hraft.client.routing.caller import Caller
+from hraft.client.routing.scope import Scope
 
 #: The least time between two writes.
 PAUSE_SECONDS = 1.0
@@ -66,15 +66,15 @@ class Cache:
 
     def __init__(
         self,
-        caller: Caller,
+        scope: Scope,
         path: str,
         prefix: bytes,
         current: Callable[[], State | None],
         locate: Callable[[], Awaitable[Position]],
     ) -> None:
         self.path = path
-        self._caller = caller
-        self._driver = caller.driver
+        self._scope = scope
+        self._driver = scope.driver
         self._prefix = prefix
         self._current = current
         self._locate = locate
@@ -88,7 +88,6 @@ class Cache:
         self._failure = ""
         self._is_started = False
         self._changed = self._driver.latch()
-        self._stopped = self._driver.latch()
 
     async def read(self) -> State | str | None:
         """Return the state in the file, why it cannot be used, or None if there is no file."""
@@ -109,15 +108,10 @@ class Cache:
         self._changed.set()
 
     def start(self) -> None:
-        """Write in the background until `stop`."""
+        """Write in the background until the scope ends."""
         if not self._is_started:
             self._driver.start(self._keep_writing)
             self._is_started = True
-
-    def stop(self) -> None:
-        """End the writing in the background."""
-        self._stopped.set()
-        self._changed.set()
 
     async def write(self) -> bool:
         """Write the current state in a thread, if that is needed. Return whether the file seems to have a later one."""
@@ -135,7 +129,7 @@ class Cache:
             self._report(self._write(state))
 
     async def _keep_writing(self) -> None:
-        while not self._stopped.is_set():
+        while self._scope.reason is None:
             self._changed = self._driver.latch()
             if await self.write():
                 began_at = self._driver.seconds()
@@ -143,9 +137,8 @@ class Cache:
                     self.note_present(await self._locate(), began_at)
                 if self._obsolete is not None:
                     await self.write()
-            await self._stopped.wait(PAUSE_SECONDS)
-            if not self._stopped.is_set():
-                await self._changed.wait((RETRY_SECONDS if self._failure else REFRESH_SECONDS) - PAUSE_SECONDS)
+            await self._scope.pause(PAUSE_SECONDS)
+            await self._scope.pause((RETRY_SECONDS if self._failure else REFRESH_SECONDS) - PAUSE_SECONDS, self._changed)
 
     def _unwritten(self) -> State | None:
         state = self._current()
@@ -157,7 +150,7 @@ class Cache:
         logged, self._failure = self._failure, outcome if isinstance(outcome, str) else ""
         if self._failure and self._failure != logged:
             with suppress(Exception):  # A handler of the log may fail, too.
-                self._caller.log.write("warning", "cannot write the cache %s: %s", self.path, self._failure)
+                self._scope.log.write("warning", "cannot write the cache %s: %s", self.path, self._failure)
         return outcome is True
 
     # --- in any thread ---------------------------------------------------------------------------

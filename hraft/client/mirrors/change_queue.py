@@ -10,8 +10,10 @@ from threading import Lock
 
 from msgspec.structs import replace
 
+from hraft.client.drivers.forks import delaying_exit
+from hraft.client.drivers.interface import NoThread
 from hraft.client.results import Change, Event
-from hraft.client.routing.caller import Caller
+from hraft.client.routing.scope import Scope
 
 #: When so much has arrived while changes are waiting, they become one. So a callback that hangs does not use up the memory.
 WAITING_BYTES = 32 * 1024 * 1024
@@ -28,10 +30,10 @@ def merged(events: Iterable[Event]) -> list[Event]:
 
 
 class ChangeQueue:
-    """Calls `callback` with each change, in order and one at a time. `name` is for the log. Any thread can use it."""
+    """Calls `callback` with each change, in order and one at a time, until the scope ends. `name` is for the log."""
 
-    def __init__(self, caller: Caller, callback: Callable[[Change], object] | None, name: str) -> None:
-        self._caller = caller
+    def __init__(self, scope: Scope, callback: Callable[[Change], object] | None, name: str) -> None:
+        self._scope = scope
         self._callback = callback
         self._name = name
         self._waiting: deque[Change] = deque()
@@ -60,31 +62,28 @@ class ChangeQueue:
                 return
             self._is_delivering = True
         try:
-            self._caller.driver.start(self._deliver)
-        except RuntimeError:  # There are too many threads. The next call tries again.
+            self._scope.driver.start(self._deliver)
+        except NoThread:  # The next call tries again.
             self._is_delivering = False
             raise
-
-    def close(self) -> None:
-        """Make no further call."""
-        self._callback = None
 
     async def _deliver(self) -> None:
         while True:
             with self._guard:
                 callback = self._callback
-                if callback is None or not self._waiting:
+                if callback is None or self._scope.reason is not None or not self._waiting:
                     self._is_delivering = False
                     return
                 change = self._waiting.popleft()
             try:
-                result = callback(change)
+                with delaying_exit():
+                    result = callback(change)
                 if isawaitable(result):
                     await result
             except Exception:
-                if self._callback is not None:  # Twisted's CancelledError is an Exception.
+                if self._scope.reason is None:  # Twisted's CancelledError is an Exception.
                     with suppress(Exception):  # A handler of the log may fail, too.
-                        self._caller.log.write("exception", "%s has failed", self._name)
+                        self._scope.log.write("exception", "%s has failed", self._name)
             except BaseException:  # The next change begins anew.
                 self._is_delivering = False
                 raise

@@ -13,9 +13,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from importlib import import_module
 from itertools import count
+from math import inf
 from threading import Lock
 from types import TracebackType
-from typing import TYPE_CHECKING, Literal, TypeAlias
+from typing import TYPE_CHECKING, TypeAlias
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -26,6 +27,8 @@ from hraft.client.errors import BadResponse, ClientError, Closed, Compacted, Ref
 from hraft.client.mirrors.cache import Cache, Pairs, Position, State, name_of
 from hraft.client.mirrors.change_queue import ChangeQueue
 from hraft.client.results import Change, Event, Page
+from hraft.client.routing.clusters import has_same_ids
+from hraft.client.routing.scope import CLIENT_REFUSED_SECONDS, RELEASED, Scope
 from hraft.client.transactions import to_bytes
 from hraft.client.watch import Watch
 from hraft.client.wire.encoding import Pair, prefix_query, query_of, read_page
@@ -38,8 +41,10 @@ if TYPE_CHECKING:
 MIRROR_REFUSED_SECONDS = 10.0
 #: A mirror with a cache waits at most so long for a node before it begins without one.
 CACHE_START_SECONDS = 3.0
-#: How long a write of the cache waits for a change of the copy to end. A signal handler may close a mirror in the middle of one.
+#: How long a write of the cache waits for a change of the copy to end. A validator may close its mirror in the middle of one.
 _GUARD_SECONDS = 2.0
+#: How long `close` of a blocking mirror waits for the disk.
+_LAST_WRITE_SECONDS = 10.0
 #: A watch that connects within this time after a reading continues it without a comparison. No node restarts so fast.
 _CONTINUED_SECONDS = 0.2
 #: With more keys than this, `sync` first asks whether it has to read them.
@@ -47,8 +52,6 @@ _FEW_KEYS_COUNT = 100
 NOT_BEGUN = "the mirror is empty before it begins: use it within `async with client.mirror(...) as ...:`"
 
 OnChange: TypeAlias = Callable[[Change], object]
-#: How long a read goes on if all endpoints refuse connections; see `Caller.call`.
-_Patience: TypeAlias = Literal["patient", "usual", "hasty"]
 
 
 class _Reading(Struct, frozen=True):
@@ -74,13 +77,15 @@ class Follower:
         cache: str | None = None,
     ) -> None:
         import_module("logging")  # Otherwise the program would not learn why its content is old.
-        self._client = client
+        #: A program may start before its cluster does.
+        self._scope = client._scope.child(refused_seconds=inf)
+        self._client = client._scoped(self._scope)
         self._caller = client._caller
-        self._driver = client._caller.driver
+        self._driver = self._scope.driver
         self._prefix = to_bytes(prefix, "a prefix")
         self._display_prefix = self._prefix.decode("utf-8", "backslashreplace")
         self._start_timeout_seconds = start_timeout_seconds
-        self._changes = ChangeQueue(self._caller, on_change, f"on_change of the mirror of {self._display_prefix!r}")
+        self._changes = ChangeQueue(self._scope, on_change, f"on_change of the mirror of {self._display_prefix!r}")
         #: None before the start. A revision that changes several keys replaces it, so that no reader sees half of them.
         self._pairs: Pairs | None = None
         self._revision = 0
@@ -89,14 +94,14 @@ class Follower:
         self._last_serial = 0
         self._confirmed_at = float("-inf")
         self._watch: Watch | None = None
-        self._is_following = False
+        #: The tasks that were started to follow. Only the first one does.
+        self._followers: list[object] = []
         #: Set when a first reading in the background has ended, and why the cluster has refused it.
         self._attempted = self._driver.latch()
         self._refusal: ClientError | None = None
-        self._stopped = self._driver.latch()
-        #: `sync` changes the copy in the thread of its caller. Nothing is awaited while this is held.
+        #: `sync` changes the copy in another thread. Nothing is awaited while this is held, and no signal handler runs.
         self._guard = Lock()
-        self._cache = None if cache is None else Cache(self._caller, cache, self._prefix, self._state_for_cache, self._locate)
+        self._cache = None if cache is None else Cache(self._scope, cache, self._prefix, self._state_for_cache, self._locate)
         #: Set when it is known whether the mirror begins with its cache.
         self._cache_tried = self._driver.latch()
         #: The state in the cache, until then.
@@ -128,21 +133,15 @@ class Follower:
     def close(self) -> None:
         """Stop following the changes. The content remains."""
         if (cache := self._stop()) is not None:
-            cache.write_here()
+            self._driver.shielded(cache.write_here, _LAST_WRITE_SECONDS)
 
     def _stop(self) -> Cache | None:
         """Stop all work in the background. The first time, return the cache, which may lack the last changes."""
-        cache = None if self._stopped.is_set() else self._cache
-        self._stopped.set()
-        self._changes.close()
-        self._caller.background_tasks.pop(self, None)
-        if (watch := self._watch) is not None:
-            watch.close()
-        self._attempted.set()
-        self._cache_tried.set()
-        if cache is not None:
-            cache.stop()
-        return cache
+        self._scope.end(RELEASED)
+        return self._cache if self._client._last_steps.pop(self._cache, None) else None
+
+    async def _close_with_client(self, _: Calls) -> None:
+        self.close()
 
     # --- for subclasses --------------------------------------------------------------------------
 
@@ -215,8 +214,8 @@ class Follower:
             self._cached, problem = (found, None) if isinstance(found, State) else (None, found)
             try:
                 if found is not None:
-                    self._take(await self._read(deadline, patience="hasty"))
-            except Unavailable as error:
+                    self._take(await self._read(deadline, scope=self._scope.child(refused_seconds=0)))
+            except (Unavailable, BadResponse) as error:
                 outage = error
                 with self._guard:
                     if self._cached is not None and (problem := self._adopt(self._cached)) is None:
@@ -228,10 +227,10 @@ class Follower:
         # Only now, because a handler of the log may read the mirror.
         prefix, path = self._display_prefix, self._cache.path
         if problem is not None:
-            self._caller.log.write("warning", "the mirror of %r ignores the cache %s: %s", prefix, path, problem)
+            self._scope.log.write("warning", "the mirror of %r ignores the cache %s: %s", prefix, path, problem)
         elif outage is not None:
             text = "the mirror of %r begins with the cache %s, whose age is %.0f s: %s"
-            self._caller.log.write("warning", text, prefix, path, self.age_seconds, outage)
+            self._scope.log.write("warning", text, prefix, path, self.age_seconds, outage)
         return self._pairs is not None
 
     def _begin_with(self, state: State) -> None:
@@ -258,26 +257,28 @@ class Follower:
             cluster, revision = await self._locate(deadline)
             is_current = cluster == self._cluster and known_revision <= revision <= self._revision
         if not is_current:
-            self._take(await self._read(deadline, patience="usual"))
+            self._take(await self._read(deadline, scope=self._scope.child(refused_seconds=CLIENT_REFUSED_SECONDS)))
         self._show_all()
 
     async def _locate(self, deadline: float | None = None) -> Position:
         """Return the present position of the store."""
         until = self._caller.deadline(CACHE_START_SECONDS) if deadline is None else deadline
-        page, cluster = await self._page([("count_only", None)], until, patience="usual")
+        page, cluster = await self._page(
+            [("count_only", None)], until, None, self._scope.child(refused_seconds=CLIENT_REFUSED_SECONDS)
+        )
         return Position(cluster, page.revision)
 
-    async def _read(self, deadline: float, revision: int | None = None, patience: _Patience = "patient") -> _Reading:
+    async def _read(self, deadline: float, revision: int | None = None, scope: Scope | None = None) -> _Reading:
         """Return all keys at a revision, by default the latest one."""
         began = self._driver.seconds(), next(self._serials), self._revision
         while True:
             limit: list[Pair] = [("limit", str(limits.PAGE_KEYS_COUNT))]
-            page, cluster = await self._page(limit, deadline, revision, patience)
+            page, cluster = await self._page(limit, deadline, revision, scope)
             pairs = {self._name(pair.key): pair for pair in page.pairs}
             first_revision, page_cluster = page.revision, cluster
             try:
                 while page.next is not None and page_cluster == cluster:
-                    page, page_cluster = await self._page([*limit, ("after", page.next)], deadline, first_revision, patience)
+                    page, page_cluster = await self._page([*limit, ("after", page.next)], deadline, first_revision, scope)
                     pairs.update({self._name(pair.key): pair for pair in page.pairs})
             except Refused as error:
                 if revision is not None or not _is_other_history(error):
@@ -287,18 +288,17 @@ class Follower:
                     return _Reading(pairs, first_revision, cluster, *began)
 
     async def _page(
-        self, query: list[Pair], deadline: float, revision: int | None = None, patience: _Patience = "patient"
+        self, query: list[Pair], deadline: float, revision: int | None, scope: Scope | None
     ) -> tuple[Page, str | None]:
         """Return a page and its cluster. A node of hraft 0.2 returns the latest keys in place of those at `revision`."""
         earlier: list[Pair] = [] if revision is None else [("revision", str(revision))]
         request = Request("GET", "/v1/kv", query_of([*prefix_query(self._prefix), *query, *earlier]))
-        is_patient, is_hasty = patience == "patient", patience == "hasty"
-        response = await self._caller.call(request, deadline, is_patient=is_patient, is_hasty=is_hasty, stopped=self._stopped)
+        response = await self._caller.call(request, deadline, scope=scope or self._scope)
         if response.status < 300:
             return read_page(response.body, None), response.cluster
         error = error_from(response)
         if earlier and isinstance(error, Refused) and error.code == "bad_request":
-            return await self._page(query, deadline, None, patience)
+            return await self._page(query, deadline, None, scope)
         raise error
 
     def _name(self, key: bytes) -> str:
@@ -308,16 +308,12 @@ class Follower:
 
     def _start(self) -> None:
         """Follow the changes in the background, after a first reading if there was none."""
-        with self._guard:
-            if self._is_following or self._stopped.is_set():
-                return
-            self._is_following = True
-        self._caller.background_tasks[self] = self.close
-        try:
+        self._scope.add(self._attempted.set)
+        self._scope.add(self._cache_tried.set)
+        if not self._followers and self._scope.reason is None:
+            if self._cache is not None:
+                self._client._last_steps[self._cache] = self._close_with_client
             self._driver.start(self._keep_following)
-        except RuntimeError:  # There are too many threads. The next read of a blocking mirror tries again.
-            self._is_following = False
-            raise
 
     @property
     def _survived_errors(self) -> tuple[type[BaseException], ...]:
@@ -326,22 +322,25 @@ class Follower:
 
     async def _keep_following(self) -> None:
         """Follow until the mirror is closed. After an unexpected error, begin again with all keys."""
+        self._followers.append(own := object())
+        if self._followers[0] is not own:
+            return
         survived = self._survived_errors
         must_read = not self._has_read
-        while not self._stopped.is_set():
+        while self._scope.reason is None:
             try:
                 await self._follow(must_read)
             except survived:
-                if self._stopped.is_set() or self._caller.closed.is_set():  # Twisted's CancelledError is an Exception.
+                if self._scope.reason is not None:  # Twisted's CancelledError is an Exception.
                     return
                 with suppress(*survived):
-                    self._caller.log.write("exception", "the mirror of %r has failed, and begins again", self._display_prefix)
+                    self._scope.log.write("exception", "the mirror of %r has failed, and begins again", self._display_prefix)
             must_read = True
-            await self._stopped.wait(MIRROR_REFUSED_SECONDS)
+            await self._scope.pause(MIRROR_REFUSED_SECONDS)
 
     async def _follow(self, must_read: bool) -> None:
         read_at = self._driver.seconds()
-        while not self._stopped.is_set():
+        while self._scope.reason is None:
             try:
                 if must_read:
                     if self._cache_tried.is_set() or not await self._begin_with_cache() or not self._has_read:
@@ -350,21 +349,20 @@ class Follower:
                 if self._cache is not None:
                     self._cache.start()
                 await self._watch_changes(read_at)
-            except Closed as error:
-                self._refusal = error
-                self.close()
+            except Closed:
+                return
             except Unavailable:
                 pass  # The reason is logged already.
             except (Refused, BadResponse) as error:
                 if isinstance(error, Refused) and _is_other_history(error):
-                    self._caller.log.write("info", "the mirror of %r reads all keys again: %s", self._display_prefix, error)
+                    self._scope.log.write("info", "the mirror of %r reads all keys again: %s", self._display_prefix, error)
                     must_read = True
                     continue
                 words = "the mirror of %r no longer follows changes: %s; it keeps trying"
-                self._caller.log.write("warning", words, self._display_prefix, error)
+                self._scope.log.write("warning", words, self._display_prefix, error)
                 self._refusal = error
                 self._attempted.set()
-                await self._stopped.wait(MIRROR_REFUSED_SECONDS)
+                await self._scope.pause(MIRROR_REFUSED_SECONDS)
 
     async def _watch_changes(self, read_at: float) -> None:
         """Apply changes until the watch ends."""
@@ -377,8 +375,6 @@ class Follower:
             watch = self._client.watch(prefix=self._prefix, since=self._revision, reconnect_timeout_seconds=float("inf"))
             watch._cluster, watch._on_connected = self._cluster, compare
             self._watch = watch
-        if self._stopped.is_set():  # Checked last, because another thread can close the mirror at any moment.
-            watch.close()
         try:
             async for change in watch:
                 self._apply(watch, change)
@@ -405,7 +401,7 @@ class Follower:
                 return
             had_read, self._last_serial = self._has_read, reading.serial
             self._confirmed_at = max(self._confirmed_at, reading.began_at)
-            is_new = not had_read
+            is_new, is_other_cluster = not had_read, not has_same_ids(self._cluster, reading.cluster)
             if reading.cluster != self._cluster or reading.revision < reading.known_revision:
                 abandoned, self._watch, is_new = self._watch, None, True
             elif reading.revision < self._revision:
@@ -422,6 +418,9 @@ class Follower:
         self._attempted.set()  # Before the report: a handler of the log that reads the mirror would wait for its own thread.
         if abandoned is not None:
             abandoned.close()
+        if is_other_cluster:
+            text = "the mirror of %r has found another cluster, and replaces its content by the %d keys of that"
+            self._scope.log.write("warning", text, self._display_prefix, len(reading.pairs))
         if is_new:
             self._note_change()
         self._report()

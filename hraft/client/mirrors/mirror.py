@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Generic, TypeAlias, TypeVar
 from msgspec.structs import replace
 
 from hraft.client.calls import Calls
+from hraft.client.drivers.interface import NoThread
 from hraft.client.errors import InvalidSettings
 from hraft.client.mirrors.cache import Pairs, State
 from hraft.client.mirrors.change_queue import merged
@@ -162,16 +163,16 @@ class TypedMirror(Follower, Generic[T]):
 
     async def _show_after_rest(self) -> None:
         try:
-            await self._stopped.wait(max(0.0, self._rests_until - self._driver.seconds()))
+            await self._scope.pause(self._rests_until - self._driver.seconds())
         finally:
             self._has_timer = False
         survived = self._survived_errors
         try:
-            if not self._stopped.is_set():
+            if self._scope.reason is None:
                 self._show_all()
         except survived:
             with suppress(*survived):
-                self._caller.log.write("exception", "the mirror of %r has failed to show a change", self._display_prefix)
+                self._scope.log.write("exception", "the mirror of %r has failed to show a change", self._display_prefix)
 
     def _convert(self) -> tuple[int, list[Event]]:
         """Make the last good one of the unconverted states the value. Return its revision, and the events for `on_change`."""
@@ -221,19 +222,19 @@ class TypedMirror(Follower, Generic[T]):
             if needs_timer:
                 self._start_timer()
             for warning in warnings[:_WARNINGS_COUNT]:
-                self._caller.log.write("warning", "the mirror of %r %s", self._display_prefix, warning)
+                self._scope.log.write("warning", "the mirror of %r %s", self._display_prefix, warning)
             if reason and reason != logged:
                 kept = "has no value" if self._good is None else "keeps its last good value"
-                self._caller.log.write("warning", "the mirror of %r %s: %s", self._display_prefix, kept, reason)
+                self._scope.log.write("warning", "the mirror of %r %s: %s", self._display_prefix, kept, reason)
             elif logged and not reason:
-                self._caller.log.write("info", "the settings under %r are valid again", self._display_prefix)
+                self._scope.log.write("info", "the settings under %r are valid again", self._display_prefix)
         finally:
             super()._report()
 
     def _start_timer(self) -> None:
         try:
             self._driver.start(self._show_after_rest)
-        except RuntimeError:  # There are too many threads.
+        except NoThread:
             self._has_timer = False
             self._show_all()
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
-from types import TracebackType
+from types import EllipsisType, TracebackType
 
 from msgspec import Struct
 
@@ -12,7 +12,8 @@ from hraft.client.errors import Closed, Compacted
 from hraft.client.recipes.lock_queue import is_entry, queue_prefix, read_queue
 from hraft.client.recipes.locks import Lock
 from hraft.client.results import Change, KeyValue, TxnResult
-from hraft.client.transactions import Comparison, Fence, Operation, Put, Ttl
+from hraft.client.routing.scope import ABANDONED, RELEASED, Scope
+from hraft.client.transactions import Comparison, Fence, Operation, Put, Ttl, to_bytes
 from hraft.client.watch import Watch
 
 #: Allows a lock and an election with the same name.
@@ -32,7 +33,6 @@ class LeaderElection:
     def __init__(self, client: Calls, name: str | bytes, ttl_seconds: Ttl) -> None:
         self._client = client
         self._name = name
-        self._ttl_seconds = ttl_seconds
         self._lock = Lock(client, name, ttl_seconds, kind=_KIND)
 
     @property
@@ -51,12 +51,13 @@ class LeaderElection:
 
     async def campaign(self, value: str | bytes, timeout_seconds: float | None = None) -> Fence:
         """Wait to become the leader, and proclaim `value`. Raises the errors of `Lock.acquire`."""
+        return await self._campaign(self._lock._new_scope(timeout_seconds), value)
+
+    async def _campaign(self, scope: Scope, value: str | bytes) -> Fence:
+        proclaimed = to_bytes(value, "a value")
         if not self._lock.is_held:
-            await self._lock.release()
-            callbacks = self._lock._callbacks
-            self._lock = Lock(self._client, self._name, self._ttl_seconds, value, _KIND)
-            self._lock._callbacks = callbacks
-        return await self._lock.acquire(timeout_seconds)
+            await self._lock._release()  # A new campaign replaces one that still waits.
+        return await self._lock._acquire(scope, proclaimed)
 
     async def proclaim(self, value: str | bytes) -> None:
         """Proclaim another value without a new election. Raises LockLost."""
@@ -86,19 +87,17 @@ class Observation(AsyncIterator["Incumbent | None"]):
     """
 
     def __init__(self, client: Calls, name: str | bytes) -> None:
-        self._client = client
+        self._scope = client._scope.child()
+        self._client = client._scoped(self._scope)
         self._prefix = queue_prefix(name, _KIND)
         self._watch: Watch | None = None
         self._candidates: dict[bytes, KeyValue] = {}
-        self._last: Incumbent | None = None
-        self._has_read = False
-        self._closed = client._caller.driver.latch()
+        #: What the program has got last, if anything.
+        self._last: Incumbent | EllipsisType | None = ...
 
     def close(self) -> None:
         """Stop observing."""
-        self._closed.set()
-        if self._watch is not None:
-            self._watch.close()
+        self._scope.end(RELEASED)
 
     async def __aenter__(self) -> Observation:
         return self
@@ -107,37 +106,36 @@ class Observation(AsyncIterator["Incumbent | None"]):
         self.close()
 
     async def __anext__(self) -> Incumbent | None:
-        while True:
-            if self._closed.is_set():
-                raise StopAsyncIteration
-            if self._watch is None:
-                is_first = not self._candidates and self._last is None
-                await self._read()
-                if is_first or _incumbent(self._candidates) != self._last:
-                    break
-                continue
-            try:
-                self._update(await self._watch.__anext__())
-            except Compacted:
-                self._watch = None
-                continue
-            if _incumbent(self._candidates) != self._last:
-                break
-        self._last = _incumbent(self._candidates)
-        return self._last
+        try:
+            while True:
+                try:
+                    if self._watch is None:
+                        await self._read()
+                    else:
+                        self._update(await self._watch.__anext__())
+                except Compacted:
+                    self._watch = None
+                    continue
+                self._scope.check()
+                if (leader := _incumbent(self._candidates)) != self._last:
+                    self._last = leader
+                    return leader
+        except Closed:
+            if self._scope.reason in (RELEASED, ABANDONED):
+                raise StopAsyncIteration from None
+            raise
+
+    def _rewind(self, last: Incumbent | EllipsisType | None) -> None:
+        """After a step that was interrupted at any point, read all candidates again."""
+        watch, self._watch, self._last = self._watch, None, last
+        if watch is not None:
+            watch.close()
 
     async def _read(self) -> None:
         # The changes of an earlier revision would bring back candidates that have left, and make one of them seem to lead.
-        try:
-            queue, revision = await read_queue(self._client, self._prefix, stopped=self._closed if self._has_read else None)
-        except Closed:
-            if self._closed.is_set():
-                raise StopAsyncIteration from None
-            raise
-        self._has_read = True
+        queue, revision = await read_queue(self._client, self._prefix)
         self._candidates = {pair.key: pair for pair in queue}
         self._watch = self._client.watch(prefix=self._prefix, since=revision)
-        self._watch._be_patient()
 
     def _update(self, change: Change) -> None:
         for event in change.events:

@@ -13,13 +13,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import cast
 
+from hraft import limits
 from hraft.client.calls import Calls
-from hraft.client.drivers.interface import Latch
-from hraft.client.errors import Closed, Compacted, LeaseLost, Refused
+from hraft.client.errors import Compacted, LeaseLost, Refused
 from hraft.client.recipes.leases import Lease
 from hraft.client.results import GetDone, KeyValue, PutDone
 from hraft.client.transactions import Fence, Get, Put, to_bytes
-from hraft.client.watch import DeadlineReached, Watch
 from hraft.lock_keys import read_holder
 
 #: The most keys at the end of the queue that the transaction of a join returns.
@@ -47,17 +46,15 @@ def in_order(pairs: Iterable[KeyValue], prefix: bytes) -> list[KeyValue]:
 
 
 async def read_queue(
-    client: Calls, prefix: bytes, end: bytes = b"", keys_only: bool = False, start: bytes = b"", stopped: Latch | None = None
+    client: Calls, prefix: bytes, end: bytes = b"", keys_only: bool = False, start: bytes = b""
 ) -> tuple[list[KeyValue], int]:
-    """Return the queue, or its keys in [start, end), and a revision after which a watch has all later changes.
-
-    A client that already waits passes `stopped`. It then tries until its deadline, even if all nodes refuse connections, and
-    raises Closed once `stopped` is set.
-    """
+    """Return the queue, or its keys in [start, end), and a revision after which a watch has all later changes."""
     pairs: list[KeyValue] = []
     after, revision = None, 0
     while True:
-        page = await client._get_range(start or prefix, end or prefix + b"\xff", after, keys_only, stopped)
+        page = await client.get_many(
+            start=start or prefix, end=end or prefix + b"\xff", after=after, limit=limits.PAGE_KEYS_COUNT, keys_only=keys_only
+        )
         pairs += page.pairs
         after, revision = page.next, revision or page.revision
         if after is None:
@@ -75,14 +72,12 @@ class QueueEntry:
         self._limit = limit or 1
         self.lease = lease
         self.key = prefix + b"%016x" % lease.id
-        self._watch: Watch | None = None
         #: Some keys that were ahead at `_revision`. There is no turn while `_blocking_count` of them exist.
         self._ahead: set[bytes] = set()
         self._blocking_count = self._limit
         self._revision = 0
         #: This key, and all that are ahead of it, are before this one.
         self._end = prefix + b"\xff"
-        lease.on_lost(self.close)
 
     @property
     def must_wait(self) -> bool:
@@ -110,7 +105,7 @@ class QueueEntry:
             recent = cast("GetDone", done.results[1])
             last = in_order(recent.pairs, self._prefix) if recent.count == len(recent.pairs) else []
         elif oldest.count >= self._limit:
-            queue, revision = await self._read_queue(keys_only=True, start=recent_start)
+            queue, revision = await read_queue(self._client, self._prefix, keys_only=True, start=recent_start)
             last = [pair for pair in queue if pair.create_revision < fence.revision]
         if oldest.count == len(oldest.pairs):
             self._plan(first, done.revision)
@@ -124,35 +119,19 @@ class QueueEntry:
             raise Refused(f"{detail}: pass the same limit in all clients, or use another name", "different_limit")
         return fence
 
-    async def wait_for_turn(self, fence: Fence, deadline: float | None) -> None:
-        """Wait for the turn. Raises DeadlineReached, LeaseLost, and the errors of client calls."""
+    async def wait_for_turn(self, fence: Fence) -> None:
+        """Wait for the turn, or for the end of the client's scope. Raises LeaseLost, and the errors of client calls."""
         while self.lease.is_held:
             if not self.must_wait:
                 return
-            if deadline is not None and self._client._caller.driver.seconds() >= deadline:
-                raise DeadlineReached("not free")
-            await self._wait_for_departures(deadline)
+            await self._wait_for_departures()
             if self.lease.is_held:
                 await self._read(fence, with_values=self._limit > 1)
         raise LeaseLost("the lease was lost while waiting")
 
-    def close(self) -> None:
-        """Stop waiting."""
-        if (watch := self._watch) is not None:
-            watch.close()
-
-    async def _read_queue(self, keys_only: bool, start: bytes = b"", end: bytes = b"") -> tuple[list[KeyValue], int]:
-        """Read the queue, and wait through an outage for as long as the lease lasts. Raises LeaseLost."""
-        try:
-            return await read_queue(self._client, self._prefix, end, keys_only, start, stopped=self.lease._ended)
-        except Closed:
-            if self._client._caller.closed.is_set():
-                raise
-            raise LeaseLost("the lease was lost while waiting") from None
-
     async def _read(self, fence: Fence, with_values: bool) -> list[KeyValue]:
         """Read the keys ahead of this one, and return them if they have values. Raises LeaseLost if this key is gone."""
-        queue, revision = await self._read_queue(keys_only=not with_values, end=self._end)
+        queue, revision = await read_queue(self._client, self._prefix, keys_only=not with_values, end=self._end)
         if not any(pair.create_revision == fence.revision for pair in queue):
             raise LeaseLost("its key in the queue was deleted")
         ahead = [pair for pair in queue if pair.create_revision < fence.revision]
@@ -173,19 +152,17 @@ class QueueEntry:
         self._revision = revision
         self._end = max([self.key, *(pair.key for pair in ahead)]) + b"\0"
 
-    async def _wait_for_departures(self, deadline: float | None) -> None:
+    async def _wait_for_departures(self) -> None:
         """Wait until the turn may have come, or until the cluster no longer has the changes since the queue was read."""
         first, last = min(self._ahead), max(self._ahead)
         if first == last:
-            watch = self._watch = self._client.watch(first, since=self._revision)
+            watch = self._client.watch(first, since=self._revision)
         else:
-            watch = self._watch = self._client.watch(start=first, end=last + b"\0", since=self._revision)
-        watch._be_patient()
+            watch = self._client.watch(start=first, end=last + b"\0", since=self._revision)
         try:
-            while self.must_wait and self.lease.is_held and (change := await watch._next(deadline)):
+            while self.must_wait and self.lease.is_held and (change := await watch._next()):
                 self._ahead -= {event.key for event in change.events if not is_entry(event.record, self._prefix)}
         except Compacted:
             pass
         finally:
             watch.close()
-            self._watch = None

@@ -10,44 +10,26 @@ from __future__ import annotations
 import os
 import socket
 import sys
-import threading
 import time
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
+from math import inf
 from types import TracebackType
-from typing import cast
+from typing import TypeVar, cast
 
 from hraft import limits
 from hraft.client.calls import Calls
-from hraft.client.drivers.interface import Latch
-from hraft.client.errors import ClientError, LeaseLost, LeaseNotFound, LockLost, LockTimeout
-from hraft.client.recipes.leases import Lease, grant_lease
-from hraft.client.recipes.lock_queue import QueueEntry, in_order, queue_prefix, read_queue
-from hraft.client.results import GetDone, TxnDone, TxnResult
-from hraft.client.transactions import (
-    Compare,
-    Comparison,
-    Fence,
-    Get,
-    Operation,
-    Put,
-    Ttl,
-    Txn,
-    to_bytes,
-    to_integer,
-    to_seconds,
-    to_text,
-)
-from hraft.client.watch import DeadlineReached
-from hraft.lock_keys import LockHolder, read_holder, write_holder
+from hraft.client.errors import LockLost
+from hraft.client.recipes.acquisition import Acquisition, Terms
+from hraft.client.recipes.claims import Claims, User
+from hraft.client.recipes.leases import Lease
+from hraft.client.recipes.lock_queue import queue_prefix, read_queue
+from hraft.client.results import TxnResult
+from hraft.client.routing.scope import ABANDONED, Scope
+from hraft.client.transactions import Comparison, Fence, Operation, Put, Ttl, to_bytes, to_integer, to_seconds, to_text
+from hraft.lock_keys import LockHolder, read_holder
 
-#: After this time, a client that waits for a lock says who holds it.
-_MOMENT_SECONDS = 1.0
-#: A lock that is released within this time is not worth a write that says since when it was held.
-_BRIEF_SECONDS = 0.1
-#: A message looks for the holder among so many keys with the oldest leases.
-_MESSAGE_KEYS_COUNT = 8
+T = TypeVar("T")
 
 
 def this_program(description: str = "", program: str = "", now: Callable[[], float] = time.time) -> LockHolder:
@@ -107,12 +89,12 @@ class Lock:
         #: The callbacks of `on_lost` for each later acquisition.
         self._callbacks: list[Callable[[], object]] = []
         #: Called with a sentence if the lock is held by another client for more than a moment.
-        self._tell: Callable[[str], object] = partial(client._caller.log.write, "info", "%s")
+        self._tell: Callable[[str], object] = partial(client._scope.log.write, "info", "%s")
         self._prefix = queue_prefix(self._name, kind)
-        self._entry: QueueEntry | None = None
-        self._fence: Fence | None = None
-        #: Held during `acquire`. Two calls at once would lose one of the leases, and renew it forever.
-        self._acquiring = threading.Lock()
+        #: The latest one, until it is released.
+        self._acquisition: Acquisition | None = None
+        #: One acquisition and one block at a time. A block lasts even if its lock is lost, so nobody lends it another fence.
+        self._acquisitions, self._blocks = Claims(), Claims()
 
     @property
     def _display_name(self) -> str:
@@ -122,101 +104,35 @@ class Lock:
     @property
     def is_held(self) -> bool:
         """Whether the lock is held, as far as the client knows. Only `txn` and `put` are certain."""
-        return self._fence is not None and self._entry is not None and self._entry.lease.is_held
+        return (acquisition := self._acquisition) is not None and acquisition.is_held
+
+    @property
+    def _held(self) -> Acquisition:
+        if (acquisition := self._acquisition) is None or not acquisition.is_held:
+            raise LockLost(f"the lock {self._display_name} is not held")
+        return acquisition
 
     @property
     def fence(self) -> Fence:
         """The fencing token. Raises LockLost if the lock is not held."""
-        if self._fence is None or not self.is_held:
-            raise LockLost(f"the lock {self._display_name} is not held")
-        return self._fence
+        return cast(Fence, self._held.fence)
 
     @property
     def lease(self) -> Lease:
         """The lease of the lock. Raises LockLost if there is none."""
-        if self._entry is None:
+        if (acquisition := self._acquisition) is None or acquisition.lease is None:
             raise LockLost(f"the lock {self._display_name} is not held")
-        return self._entry.lease
+        return acquisition.lease
 
     def on_lost(self, callback: Callable[[], object]) -> None:
         """Call `callback` if the lock is lost, which means that its lease has expired or its key was deleted.
 
         Before `acquire`, this applies to each later acquisition; after it, to the present one. See `Lease.on_lost`.
         """
-        if self._entry is None:
+        if (acquisition := self._acquisition) is None or acquisition.lease is None or acquisition.scope.reason is ABANDONED:
             self._callbacks.append(callback)
         else:
-            self._entry.lease.on_lost(callback)
-
-    async def acquire(self, timeout_seconds: float | None = None) -> Fence:
-        """Wait for the lock. The default timeout is that of `client.lock`. With 0, acquire the lock only if it is free.
-
-        The timeout limits how long other clients may hold the lock. If no node responds, the deadline of the client applies.
-        Raises LockTimeout, LockLost, Unavailable, and Refused if other clients use the lock with another limit.
-        """
-        way_out = "create one with client.lock() for each task or thread"
-        if not self._acquiring.acquire(blocking=False):
-            raise RuntimeError(f"another call already waits for the lock {self._display_name} with this object: {way_out}")
-        try:
-            if self.is_held:
-                raise RuntimeError(f"the lock {self._display_name} is already held with this object: {way_out}")
-            return await self._acquire(self._timeout_seconds if timeout_seconds is None else timeout_seconds)
-        finally:
-            self._acquiring.release()
-
-    async def _acquire(self, timeout_seconds: float | None) -> Fence:
-        await self.release()  # The lease may have been lost.
-        driver = self._client._caller.driver
-        deadline = None if timeout_seconds is None else driver.seconds() + timeout_seconds
-        lease = await grant_lease(self._client, self._ttl_seconds)
-        try:
-            value = self._value if self._describe is None else write_holder(self._describe(), self._limit)
-            limit = None if self._describe is None else self._limit
-            entry = self._entry = QueueEntry(self._client, self._prefix, lease.start_keepalive(), value, limit)
-            fence = await entry.join()
-            has_waited, waited = entry.must_wait, driver.latch()
-            try:
-                if has_waited and timeout_seconds != 0:
-                    driver.start(partial(self._say_waiting, waited))
-                await entry.wait_for_turn(fence, deadline)
-            finally:
-                waited.set()
-        except DeadlineReached as error:
-            holder = await self._holder_or_none()
-            await self.release()
-            raise LockTimeout(f"the lock {self._display_name} is held by {holder or 'another client'}") from error
-        except (LeaseLost, LeaseNotFound) as error:
-            await self.release()
-            raise LockLost(f"lost the position in the queue for the lock {self._display_name}: {error}") from error
-        except GeneratorExit:
-            lease._release()  # A coroutine that is garbage-collected cannot wait for the cluster.
-            raise
-        except BaseException:
-            await self.release()
-            await lease.revoke()  # If a signal handler has raised this before there was an entry.
-            raise
-        self._fence = fence
-        if has_waited and self._describe is not None:
-            driver.start(partial(self._say_since, fence, lease, self._describe()))
-        lost = "lost the lock %s: its lease has ended, or its key was deleted"
-        lease.on_lost(lambda: self._client._caller.log.write("warning", lost, self._display_name))
-        for callback in tuple(self._callbacks):
-            lease.on_lost(callback)
-        return fence
-
-    async def _say_since(self, fence: Fence, lease: Lease, holder: LockHolder) -> None:
-        """Store since when the lock is held, after the client had to wait for it. Nothing depends on that."""
-        await lease._ended.wait(_BRIEF_SECONDS)
-        if lease.is_held:
-            with suppress(ClientError):
-                is_held = [fence.holds, Compare(fence.key).lease == lease.id]
-                await self._client.txn(is_held, [Put(fence.key, write_holder(holder, self._limit), lease.id)])
-
-    async def _say_waiting(self, waited: Latch) -> None:
-        await waited.wait(_MOMENT_SECONDS)
-        holder = None if waited.is_set() else await self._holder_or_none()
-        if holder is not None and not waited.is_set():
-            self._tell(f"waiting for the lock {self._display_name}, which is held by {holder}")
+            acquisition.lease.on_lost(callback)
 
     async def holder(self) -> LockHolder | None:
         """Return who holds the lock, or None if it is free. Of several holders, return the first.
@@ -226,66 +142,129 @@ class Lock:
         queue, _ = await read_queue(self._client, self._prefix)
         return read_holder(queue[0].value) if queue else None
 
-    async def _holder_or_none(self) -> LockHolder | None:
-        """Return who holds the lock, for a message, without reading a long queue. None if that is unknown."""
-        try:
-            page = await self._client.get_many(self._prefix, limit=_MESSAGE_KEYS_COUNT)
-        except ClientError:
-            return None
-        queue = in_order(page.pairs, self._prefix)
-        return read_holder(queue[0].value) if queue else None
-
-    async def release(self) -> None:
-        """Release the lock, if it is held. If the cluster does not respond in time, the client goes on in the background."""
-        entry, self._entry, self._fence = self._entry, None, None
-        if entry is not None:
-            entry.close()
-            await entry.lease.revoke()
-
     async def txn(
         self, then: Sequence[Operation], compare: Sequence[Comparison] = (), otherwise: Sequence[Operation] = ()
     ) -> TxnResult:
         """Execute a transaction only if the lock is still held. Raises LockLost if it is not; then nothing was done."""
-        fence, lease = self.fence, self.lease
-        # A key that was overwritten keeps its create_revision, but is no longer attached to the lease.
-        is_held = [fence.holds, Compare(fence.key).lease == lease.id]
-        # The loss of the lock also selects `otherwise`. A nested transaction counts for the limits, so reads do without one.
-        is_guarded = not all(isinstance(operation, Get) for operation in otherwise)
-        guarded = [Txn(is_held, otherwise)] if is_guarded else otherwise
-        try:
-            done = await self._client.txn([*is_held, *compare], then, [Get(fence.key), *guarded])
-        except LeaseNotFound as error:
-            if lease.is_held:  # Otherwise the error is about another lease, in `then`.
-                raise
-            raise LockLost(f"the lock {self._display_name} was lost, and nothing was done: {error}") from error
-        if done.succeeded:
-            return done
-        own = done.results[0] if done.results else None
-        pair = own.pairs[0] if isinstance(own, GetDone) and own.pairs else None
-        if pair is None or (pair.create_revision, pair.lease) != (fence.revision, lease.id):
-            lease._release(is_lost=True)
-            raise LockLost(f"the lock {self._display_name} was lost, and nothing was done")
-        results = done.results[1:]
-        return TxnResult(False, done.revision, cast(TxnDone, results[0]).results if is_guarded else results)
+        return await self._held.txn(then, compare, otherwise)
 
     async def put(self, key: str | bytes, value: str | bytes) -> TxnResult:
         """Set a key only if the lock is still held. Raises LockLost if it is not."""
         return await self.txn([Put(key, value)])
 
+    # --- acquiring and releasing -----------------------------------------------------------------
+
+    async def acquire(self, timeout_seconds: float | None = None) -> Fence:
+        """Wait for the lock. The default timeout is that of `client.lock`. With 0, acquire the lock only if it is free.
+
+        The timeout limits how long other clients may hold the lock. If no node responds, the deadline of the client applies.
+        Raises LockTimeout, LockLost, Closed, and Refused if other clients use the lock with another limit. After a long outage it
+        raises Unavailable or OutcomeUnknown. After any error, nothing is held, and the call can be repeated.
+        """
+        return await self._acquire(self._new_scope(timeout_seconds))
+
+    def _new_scope(self, timeout_seconds: float | None = None) -> Scope:
+        """Return the scope for an acquisition or a block. Within a block, it ends with that."""
+        block, in_block = self._blocks.first
+        scope = (block if block and User.present().works_for(in_block) else self._client._scope).child()
+        seconds = self._timeout_seconds if timeout_seconds is None else timeout_seconds
+        scope.timeout_at = inf if seconds is None else scope.driver.seconds() + seconds
+        return scope
+
+    async def _acquire(self, scope: Scope, value: bytes | None = None) -> Fence:
+        terms = Terms(
+            self._display_name, self._prefix, self._ttl_seconds, self._limit, self._describe, value or self._value, self._tell
+        )
+        acquisition = Acquisition(self._client, scope, terms)
+        try:
+            await self._claim(acquisition)
+            fence, lease = await acquisition.acquire()
+            lost = "lost the lock %s: its lease has ended, or its key was deleted"
+            lease.on_lost(partial(scope.log.write, "warning", lost, terms.name))
+            for callback in tuple(self._callbacks):
+                lease.on_lost(callback)
+            return fence
+        except BaseException:
+            self._forget(acquisition)
+            scope.end(ABANDONED)
+            raise
+
+    async def _claim(self, acquisition: Acquisition) -> None:
+        """Make this the present acquisition. Raises RuntimeError if the object is in use."""
+        user, (_, in_block), earlier = User.present(), self._blocks.first, self._acquisition
+        if in_block is None or user.works_for(in_block):
+            if earlier is not None and earlier.fence is not None and not earlier.is_held:
+                await earlier.release()
+            if self._acquisitions.take(acquisition.scope, user):
+                self._acquisition = acquisition
+                if user.refused_by is self:
+                    user.refused_by = None
+                return
+        if self._acquisitions.first[1] is not user:
+            user.refused_by = self
+        raise self._in_use()
+
+    def _in_use(self) -> RuntimeError:
+        acquisition, name = self._acquisition, self._display_name
+        is_awaited = acquisition is not None and acquisition.fence is None
+        problem = f"another call already waits for the lock {name}" if is_awaited else f"the lock {name} is already held"
+        return RuntimeError(f"{problem} with this object: create one with client.lock() for each task or thread")
+
+    async def release(self) -> None:
+        """Release the lock, if it is held. If the cluster does not respond in time, the client goes on in the background.
+
+        Any thread or task can do that, except one whose `acquire` was just refused because another one uses this object.
+        """
+        if (user := User.present()).refused_by is self:
+            user.refused_by = None
+            text = "the lock %s is not released, because another task or thread uses its object"
+            self._client._scope.log.write("warning", text, self._display_name)
+        else:
+            await self._release()
+
+    async def _release(self) -> None:
+        if (acquisition := self._acquisition) is not None:
+            try:
+                await acquisition.release()
+            finally:
+                if acquisition.scope.reason is not None:  # Otherwise this was interrupted, and the program may repeat it.
+                    self._forget(acquisition)
+
+    def _forget(self, acquisition: Acquisition) -> None:
+        if self._acquisition is acquisition:
+            self._acquisition = None
+
+    # --- blocks ----------------------------------------------------------------------------------
+
     async def __aenter__(self) -> Fence:
-        return await self.acquire()
+        return await self._enter(self._new_scope())
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         await self._leave(has_failed=kind is not None)
 
+    async def _enter(self, block: Scope) -> Fence:
+        return await self._begin_block(block, lambda: self._acquire(block.child()))
+
+    async def _begin_block(self, block: Scope, begin: Callable[[], Awaitable[T]]) -> T:
+        """Begin a block, and return the result of `begin`. Raises RuntimeError if the object is in use."""
+        try:
+            if not self._blocks.take(block, User.present()):
+                raise self._in_use()
+            return await begin()
+        except BaseException:
+            block.end(ABANDONED)
+            raise
+
     async def _leave(self, has_failed: bool) -> None:
         """End a block. Raises LockLost if that was requested, and does not hide another exception."""
-        entry = self._entry
-        is_checked = self._raises_if_lost and not has_failed
+        (block, _), acquisition = self._blocks.first, self._acquisition
         try:
-            # The lock may have been taken away since the last renewal.
-            if is_checked and entry is not None and not (entry.lease.is_held and await entry.lease._has_key(entry.key)):
-                entry.lease._release(is_lost=True)
+            is_checked = self._raises_if_lost and not has_failed
+            if is_checked and acquisition is not None and not await acquisition.confirm():
                 raise LockLost(f"the lock {self._display_name} was lost before the end of its block")
         finally:
-            await self.release()
+            try:
+                await self._release()
+            finally:
+                if block is not None:
+                    block.end(ABANDONED)

@@ -7,7 +7,7 @@ the same name.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import count
 from types import TracebackType
@@ -15,7 +15,9 @@ from types import TracebackType
 from hraft.client.calls import Calls
 from hraft.client.errors import ClientError, Closed, Forbidden, LockLost, LoginNeeded, Refused
 from hraft.client.recipes.locks import Lock
-from hraft.client.transactions import Ttl, to_bytes, to_text
+from hraft.client.results import TxnResult
+from hraft.client.routing.scope import Scope
+from hraft.client.transactions import Comparison, Fence, Operation, Ttl, to_bytes, to_text
 
 _PERIOD_CHARACTERS_COUNT = 200
 _REFUSED_PAUSE_SECONDS = 3.0
@@ -47,55 +49,73 @@ class JobRun:
         self._client = client
         self._key = name + b"/once"
         self._period = check_period(period)
-        self._timeout_seconds = timeout_seconds
         self._lock = Lock(client, self._key, ttl_seconds, description=period, timeout_seconds=timeout_seconds)
-        self._is_mine = False
         #: Called with a sentence if the mark has to be repeated.
-        self._tell: Callable[[str], object] = partial(client._caller.log.write, "warning", "%s")
+        self._tell: Callable[[str], object] = partial(client._scope.log.write, "warning", "%s")
         #: The latest period that was done when the key was read last.
         self._latest: str | None = None
-        self._has_read = False
+
+    @property
+    def fence(self) -> Fence:
+        """The fencing token of this run. Raises LockLost unless this client has the job."""
+        return self._lock.fence
+
+    async def txn(
+        self, then: Sequence[Operation], compare: Sequence[Comparison] = (), otherwise: Sequence[Operation] = ()
+    ) -> TxnResult:
+        """Execute a transaction only if this client still has the job. Raises LockLost if not; then nothing was done."""
+        return await self._lock.txn(then, compare, otherwise)
+
+    async def put(self, key: str | bytes, value: str | bytes) -> TxnResult:
+        """Set a key only if this client still has the job. Raises LockLost if not."""
+        return await self._lock.put(key, value)
 
     async def __aenter__(self) -> bool:
-        seconds = self._client._caller.driver.seconds
-        deadline = None if self._timeout_seconds is None else seconds() + self._timeout_seconds
-        while not await self._is_done():
-            try:
-                await self._lock.acquire(None if deadline is None else max(0.0, deadline - seconds()))
-            except LockLost:  # After an outage, the clients that waited must still be there to take over.
-                if deadline is not None and seconds() >= deadline:
-                    raise
-                continue
-            try:
-                self._is_mine = not await self._is_done() and self._lock.is_held
-            except GeneratorExit:
-                self._lock.lease._release()  # A coroutine that is garbage-collected cannot wait for the cluster.
-                raise
-            except BaseException:
-                await self._lock.release()
-                raise
-            if self._is_mine:
-                return True
-            await self._lock.release()
-            if self._covers(self._latest):
-                break
-        return False
+        return await self._enter(self._lock._new_scope())
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         await self._finish(has_succeeded=kind is None)
 
+    async def _enter(self, block: Scope) -> bool:
+        return await self._lock._begin_block(block, lambda: self._wait_for_turn(block))
+
+    async def _wait_for_turn(self, block: Scope) -> bool:
+        """Return True with the lock, or False without it if the period is done."""
+        calls = self._client._scoped(block)
+        await self._lock._release()  # An earlier block may have been interrupted.
+        while not await self._is_done(calls):
+            try:
+                await self._lock._acquire(block.child())
+            except LockLost:  # After an outage, the clients that waited must still be there to take over.
+                if block.driver.seconds() >= block.timeout_at:
+                    raise
+                continue
+            try:
+                self._lock.lease._revoke_at_close(True)  # The job has not begun.
+                if not await self._is_done(calls) and self._lock.is_held:
+                    self._lock.lease._hand_over()
+                    return True
+            except GeneratorExit:  # A coroutine that is garbage-collected cannot wait for the cluster.
+                raise
+            except BaseException:
+                await self._lock._release()
+                raise
+            await self._lock._release()
+            if self._covers(self._latest):
+                break
+        return False
+
     async def _finish(self, has_succeeded: bool) -> None:
         """Mark the period as done if this client has run the job with success, and let the next client continue."""
-        is_mine, self._is_mine = self._is_mine, False
         try:
-            if is_mine and has_succeeded:
+            if has_succeeded and self._lock._acquisition is not None:
                 await self._mark()
         finally:
-            await self._lock.release()
+            await self._lock._leave(has_failed=not has_succeeded)
 
     async def _mark(self) -> None:
         """Write the mark until that succeeds, or raise LockLost. Giving up earlier would let the next client repeat the job."""
-        caller, reason = self._client._caller, ""
+        scope, reason = self._lock.lease._scope, ""
         for rounds_count in count():
             try:
                 await self._lock.put(self._key, self._period)
@@ -109,13 +129,11 @@ class JobRun:
                     self._tell(f"the job has run, and keeps its lock until {self._period!r} is marked as done: {error}")
                 reason = str(error)
                 # Only an operator can change that, and each wrong login counts against the client.
-                seconds = _REFUSED_PAUSE_SECONDS if isinstance(error, LoginNeeded | Forbidden) else caller.back_off(rounds_count)
-            await self._lock.lease._ended.wait(seconds)
+                seconds = _REFUSED_PAUSE_SECONDS if isinstance(error, LoginNeeded | Forbidden) else scope.back_off(rounds_count)
+            await scope.pause(seconds)
 
-    async def _is_done(self) -> bool:
-        # After the first response, this client waits, and must outlast an outage to take over.
-        pair = await self._client._get(self._key, is_patient=self._has_read)
-        self._has_read = True
+    async def _is_done(self, calls: Calls) -> bool:
+        pair = await calls.get(self._key)
         self._latest = None if pair is None else pair.text
         return self._covers(self._latest)
 

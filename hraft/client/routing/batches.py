@@ -11,6 +11,7 @@ gets no response from it, and is sent alone.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from math import frexp
 from threading import get_ident
@@ -20,8 +21,9 @@ import msgspec
 from msgspec import Raw, Struct
 from msgspec.structs import replace
 
-from hraft.client.drivers.interface import Driver, Latch, NoResponse, NotSent, ResponseLost, response_timeout
+from hraft.client.drivers.interface import Latch, NoResponse, NoThread, NotSent, ResponseLost, response_timeout
 from hraft.client.errors import BadResponse
+from hraft.client.routing.scope import Scope
 from hraft.client.wire.messages import Request, Response, problem_document
 from hraft.limits import BATCH_PATHS_BYTES
 
@@ -40,10 +42,9 @@ _REFUSED_SECONDS = 60.0
 _LARGE_VALUES_SECONDS, _LARGE_VALUES_COUNT = 10.0, 32
 #: A batch that is still open after this time has lost its first call, for example in a fork.
 _OPEN_SECONDS = 0.5
-_CLOSED = "the client was closed"
 _PATHS = ("/v1/kv/", "/v1/increment/", "/v1/txn", "/v1/ttl/")
 
-Exchange: TypeAlias = Callable[[str, Request, float, float], Awaitable[Response]]
+Exchange: TypeAlias = Callable[[str, Request, float, float, Scope], Awaitable[Response]]
 #: What the requests of a batch have in common: the node, the cluster, what they wait for, their timeout within a factor of
 #: two, and the thread of an event loop.
 _Kind: TypeAlias = "tuple[str, str | None, str, int, int]"
@@ -73,23 +74,35 @@ _decoder = msgspec.json.Decoder(_Responses)
 
 
 class _Batch:
-    def __init__(self, ended: Latch, opened_at: float) -> None:
-        self.ended = ended
+    def __init__(self, opened_at: float) -> None:
         self.opened_at = opened_at
-        self.is_sent = False
+        #: True from its sender, and False from a call that gives it up. The first one counts.
+        self.decisions: list[bool] = []
+        self.has_ended = False
+        self.waiting: list[Latch] = []
         #: The requests, and then the responses, by their calls. A call without a response goes alone.
         self.requests: dict[object, _Attempt] = {}
         self.responses: dict[object, Response] = {}
         #: The error of all calls. Until there is a result, it is that of a batch whose task was stopped.
         self.error: NoResponse | None = ResponseLost("the request was interrupted")
 
+    def decide(self, is_sent: bool) -> bool:
+        """Return whether the batch is sent."""
+        self.decisions.append(is_sent)
+        return self.decisions[0]
+
+    def end(self) -> None:
+        self.has_ended = True
+        for woken in self.waiting:
+            woken.set()
+
 
 class Batches:
     """The batches of one client. `exchange` sends one request to one node."""
 
-    def __init__(self, driver: Driver, exchange: Exchange, closed: Latch, has_login: bool) -> None:
-        self._driver = driver
-        self._closed = closed
+    def __init__(self, scope: Scope, exchange: Exchange, has_login: bool) -> None:
+        self._scope = scope
+        self._driver = driver = scope.driver
         #: The refusals by a node that its parts would get, too. Without a login, a proxy may add one on the paths that it knows.
         self._shared_statuses = (401, 421, 429) if has_login else (421, 429)
         self._exchange = exchange
@@ -103,22 +116,20 @@ class Batches:
         self._large_paths: set[str] = set()
         self._large_until = float("-inf")
 
-    async def send(self, call: object, url: str, attempt: _Attempt, deadline: float) -> Response:
+    async def send(self, call: object, url: str, attempt: _Attempt, deadline: float, scope: Scope) -> Response:
         """Like `exchange`, but together with other requests if that is possible."""
         (request, silence_seconds, timeout_seconds), began_at = attempt, self._driver.seconds()
         # A batch may wait twice as long as this call would, and may not pass a proxy. There must be time for another attempt.
         kind = self._kind(url, request, silence_seconds, began_at) if deadline - began_at > 2 * silence_seconds else None
         if kind is None:
-            return await self._exchange(url, *attempt)
-        response = await self._together(call, kind, attempt, began_at, deadline)
+            return await self._exchange(url, *attempt, scope)
+        response = await self._together(call, kind, attempt, began_at, deadline, scope)
         if response is not None and response.status != 413:
             return response
         is_executed = response is not None and request.is_write  # Only its response did not fit.
         timeout_seconds = max(0.001, began_at + timeout_seconds - self._driver.seconds())
         try:
-            if self._closed.is_set():
-                raise NotSent(_CLOSED)
-            response = await self._exchange(url, request, silence_seconds, timeout_seconds)
+            response = await self._exchange(url, request, silence_seconds, timeout_seconds, scope)
         except NotSent as error:
             if is_executed:
                 raise ResponseLost(str(error), error.has_timed_out) from error
@@ -151,56 +162,58 @@ class Batches:
             return None
         return url, request.cluster, awaited, frexp(silence_seconds)[1], 0 if self._driver.is_blocking else get_ident()
 
-    async def _together(self, call: object, kind: _Kind, attempt: _Attempt, now: float, deadline: float) -> Response | None:
+    async def _together(
+        self, call: object, kind: _Kind, attempt: _Attempt, now: float, deadline: float, scope: Scope
+    ) -> Response | None:
         """Send a request in a batch. Return None if it has to be sent alone. Raises NotSent, ResponseLost."""
         batch, is_first = self._open.get(kind), False
         if batch is None or len(batch.requests) >= CLIENT_BATCH_REQUESTS_COUNT or now - batch.opened_at > _OPEN_SECONDS:
-            batch, is_first = _Batch(self._driver.latch(), now), True
+            batch, is_first = _Batch(now), True
+        woken = self._driver.latch()
         try:
+            batch.waiting.append(woken)
             batch.requests[call] = attempt
             if is_first:
                 self._open[kind] = batch
-                if not await self._gather(call, kind, batch):
-                    return None
-            await batch.ended.wait(attempt[1])
-            if batch.is_sent and not batch.ended.is_set():  # Only the sender knows whether the requests have left.
-                await batch.ended.wait(max(0.0, deadline - self._driver.seconds()))
-        finally:
+                await self._gather(kind, batch)
+            if not batch.has_ended:
+                await scope.pause(attempt[1], woken)
+            if not batch.has_ended and batch.decisions:  # Only the sender knows whether the requests have left.
+                await scope.pause(deadline - self._driver.seconds(), woken)
+        except BaseException:
             batch.requests.pop(call, None)  # If the call was cancelled in time, its request is not sent.
-        if not batch.ended.is_set():
+            if is_first:
+                self._leave(kind, batch)
+            raise
+        if not batch.has_ended and not self._leave(kind, batch):
             raise ResponseLost(response_timeout(self._driver.seconds() - now), has_timed_out=True)
         if batch.error is not None:
             raise type(batch.error)(str(batch.error), batch.error.has_timed_out)
         return batch.responses.get(call)
 
-    async def _gather(self, call: object, kind: _Kind, batch: _Batch) -> bool:
-        """Let the calls that can run now join a new batch, and send it. Return False if none has joined."""
-        try:
-            requests_count = 0
-            # Threads take their steps one after the other, so wait as long as more of them join.
-            while requests_count < (requests_count := len(batch.requests)) < CLIENT_BATCH_REQUESTS_COUNT:
-                await self._driver.let_others_run()
-                if not self._driver.is_blocking:
-                    break
-        except BaseException:
-            del batch.requests[call]
-            self._leave(kind, batch)
-            raise
-        if len(batch.requests) == 1 or self._closed.is_set():
-            self._leave(kind, batch)
-            return False
-        try:
-            # Not in this call, because its cancellation or its timeout must not affect the others.
-            self._driver.start(partial(self._send, kind, batch))
-        except RuntimeError:  # There are too many threads, or the interpreter is ending.
-            self._leave(kind, batch)
-        return True
+    async def _gather(self, kind: _Kind, batch: _Batch) -> None:
+        """Let the calls that can run now join a new batch, and send it unless none has joined."""
+        requests_count = 0
+        # Threads take their steps one after the other, so wait as long as more of them join.
+        while requests_count < (requests_count := len(batch.requests)) < CLIENT_BATCH_REQUESTS_COUNT:
+            await self._driver.let_others_run()
+            if not self._driver.is_blocking:
+                break
+        if len(batch.requests) > 1 and self._scope.reason is None:
+            with suppress(NoThread):
+                # Not in this call, because its cancellation or its timeout must not affect the others.
+                self._driver.start(partial(self._send, kind, batch))
+                return
+        self._leave(kind, batch)
 
-    def _leave(self, kind: _Kind, batch: _Batch) -> None:
-        """End a batch without sending it. Its calls go alone."""
+    def _leave(self, kind: _Kind, batch: _Batch) -> bool:
+        """End a batch without sending it, so that its calls go alone. Return False if it is too late for that."""
+        if batch.decide(is_sent=False):
+            return False
         self._close(kind, batch)
         batch.error = None
-        batch.ended.set()
+        batch.end()
+        return True
 
     def _close(self, kind: _Kind, batch: _Batch) -> None:
         if self._open.get(kind) is batch:
@@ -208,11 +221,10 @@ class Batches:
 
     async def _send(self, kind: _Kind, batch: _Batch) -> None:
         url, cluster, *_ = kind
+        if not batch.decide(is_sent=True):
+            return
         try:
             self._close(kind, batch)
-            if self._closed.is_set():
-                raise NotSent(_CLOSED)
-            batch.is_sent = True
             requests = batch.requests.copy()
             batch.responses = await self._responses(url, cluster, requests) if requests else {}
             batch.error = None
@@ -224,7 +236,7 @@ class Batches:
         finally:
             if batch.error is not None and not isinstance(batch.error, NotSent):
                 self._note_failure(url)
-            batch.ended.set()
+            batch.end()
 
     def _note_failure(self, url: str) -> None:
         """Unless the last batch to this address has passed, its proxy may drop them, and so may those of the other nodes."""
@@ -240,7 +252,7 @@ class Batches:
         _, silences, durations = zip(*requests.values(), strict=True)
         body = msgspec.json.encode({"requests": parts})
         request = Request("POST", "/v1/batch", body=body, cluster=cluster)
-        response = await self._exchange(url, request, max(silences), max(durations))
+        response = await self._exchange(url, request, max(silences), max(durations), self._scope)
         if 300 <= response.status < 400:
             raise BadResponse(f"it has the status {response.status}")
         if response.status >= 400:

@@ -7,38 +7,29 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from copy import copy
 from functools import partial
+from math import inf
 from urllib.parse import urlsplit
 
 from msgspec.structs import replace
 
 from hraft.client.credentials import Credentials
-from hraft.client.drivers.interface import Driver, Latch, NoResponse, NotSent
-from hraft.client.errors import BadResponse, ClientError, Closed, OutcomeUnknown, Refused, Unavailable
+from hraft.client.drivers.interface import LONGEST_WAIT_SECONDS, Driver, NoResponse, NoThread, NotSent
+from hraft.client.errors import BadResponse, ClientError, OutcomeUnknown, Refused, Unavailable
 from hraft.client.routing.batches import Batches
 from hraft.client.routing.clusters import TWO_CLUSTERS, WRONG_CLUSTER, has_ids, has_same_ids
-from hraft.client.routing.endpoints import (
-    CLIENT_MEMBER_CHECK_SECONDS,
-    EndpointList,
-    Round,
-    Way,
-)
+from hraft.client.routing.endpoints import CLIENT_MEMBER_CHECK_SECONDS, EndpointList, Round, Way
 from hraft.client.routing.event_log import EventLog
-from hraft.client.routing.outcomes import Verdict, classify, is_from_stranger, is_result_of_all_attempts
-from hraft.client.routing.timeouts import (
-    ResponseTimes,
-    Timeouts,
-    attempt_seconds,
-    pause_seconds,
-)
+from hraft.client.routing.outcomes import Verdict, classify, is_from_stranger, is_page, is_result_of_all_attempts
+from hraft.client.routing.scope import Scope
+from hraft.client.routing.timeouts import ResponseTimes, Timeouts, attempt_seconds
 from hraft.client.wire.encoding import read_cluster
 from hraft.client.wire.messages import Request, Response, error_from, problem_document
 
 #: With less time left than this, a call that certainly was not executed fails instead of being repeated. If the last attempt ran
 #: out of time, its outcome would be unknown.
 CLIENT_LAST_TRY_SECONDS = 1.0
-#: A call fails if all endpoints have refused connections for this time, which is enough for the restart of a node.
-CLIENT_REFUSED_SECONDS = 3.0
 #: How long a new client waits for an endpoint to find out whether all of them belong to the same cluster.
 CLIENT_CLUSTER_CHECK_SECONDS = 0.25
 #: Size of a response: a page of 4 MiB in which every byte is escaped, and some more.
@@ -56,12 +47,10 @@ class Caller:
         self.driver = driver
         self.endpoints = endpoints
         self.timeouts = timeouts
-        self.closed = driver.latch()
         self.log = EventLog(driver.seconds)
-        self.closed_reason = "the client or the watch was closed"
+        #: It ends when the client is closed.
+        self.scope = Scope(driver, self.log)
         self.credentials = credentials
-        #: Watches and leases with the functions that stop them when the client is closed.
-        self.background_tasks: dict[object, Callable[[], object]] = {}
         #: Called when a node did not respond in time, with its URL and the timeout in seconds.
         self.on_timeout: dict[object, Callable[[str, float], object]] = {}
         #: Why the last attempt of any call has failed, or None after a response. For messages to a waiting user.
@@ -74,34 +63,18 @@ class Caller:
         self._has_checked_clusters = len(endpoints) == 1
         self.response_times = ResponseTimes()
         self.calls_in_progress: set[object] = set()
-        self.batches = Batches(driver, self.exchange, self.closed, has_login=credentials is not None)
-
-    def stop_background_tasks(self) -> None:
-        """Stop all watches and the renewal of leases."""
-        tasks, self.background_tasks = self.background_tasks, {}
-        for stop in tasks.values():
-            stop()
+        self.batches = Batches(self.scope, self.exchange, has_login=credentials is not None)
 
     def deadline(self, within_seconds: float | None = None) -> float:
         """Return the deadline of a call that begins now, on the clock of the driver."""
         return self.driver.seconds() + (self.timeouts.deadline_seconds if within_seconds is None else within_seconds)
 
-    async def call(
-        self,
-        request: Request,
-        deadline: float | None = None,
-        *,
-        is_patient: bool = False,
-        is_hasty: bool = False,
-        stopped: Latch | None = None,
-    ) -> Response:
+    async def call(self, request: Request, deadline: float | None = None, *, scope: Scope | None = None) -> Response:
         """Make a call, and return the final response, which may be an error.
 
-        With `is_patient`, it goes on until the deadline even if all endpoints refuse connections; with `is_hasty`, it ends as
-        soon as they have. It ends early if `stopped` is set. Raises Unavailable, OutcomeUnknown, Closed.
+        Raises Unavailable, OutcomeUnknown, and the reason for the end of the scope, by default that of the client.
         """
-        until = self.deadline() if deadline is None else deadline
-        call = _Call(self, request, until, is_patient, is_hasty, stopped or self.closed)
+        call = _Call(self, request, self.deadline() if deadline is None else deadline, scope or self.scope)
         try:
             self.calls_in_progress.add(call)
             return await call.run()
@@ -111,17 +84,18 @@ class Caller:
     async def call_node(self, url: str, request: Request) -> Response:
         """Send a read to this node only, once. Raises Unavailable, also if credentials would be sent without TLS."""
         self.check_safe(url)
-        seconds = min(self.timeouts.timeout_seconds, self.timeouts.deadline_seconds)
+        seconds = min(self.timeouts.timeout_seconds, self.timeouts.deadline_seconds, LONGEST_WAIT_SECONDS)
         self.waiting_since = self.driver.seconds()
         self.waiting_until = self.waiting_since + seconds
         try:
             return await self.exchange(url, request, seconds, seconds)
         except NoResponse as error:
+            self.scope.check()
             raise Unavailable(f"{url}: {error}") from error
         finally:
             self.waiting_since = None
 
-    async def check_clusters(self, deadline: float) -> None:
+    async def check_clusters(self, deadline: float, scope: Scope) -> None:
         """Before the first write, find out whether all endpoints belong to the same cluster. Raises Refused if they do not.
 
         Otherwise each new client would write to the cluster that it happens to reach first. Endpoints that are down are skipped.
@@ -132,12 +106,13 @@ class Caller:
         self._has_checked_clusters = True
         clusters: dict[str, str] = {}
         for url in self.endpoints.urls:
-            if self.closed.is_set():
-                return
             seconds = max(0.001, min(CLIENT_CLUSTER_CHECK_SECONDS, (deadline - self.driver.seconds()) / 10))
             try:
-                response = await self.exchange(url, Request("GET", "/livez"), seconds, seconds)
+                response = await self.exchange(url, Request("GET", "/livez"), seconds, seconds, scope)
             except (NoResponse, BadResponse) as error:
+                if scope.reason is not None:
+                    self._has_checked_clusters = False
+                    return
                 is_silent = isinstance(error, NoResponse) and error.has_timed_out
                 self.endpoints.failed(url, is_silent=is_silent)
                 if is_silent:
@@ -153,32 +128,33 @@ class Caller:
                 raise Refused(detail, "two_clusters")
             self.endpoints.is_in_cluster(url, response.cluster)
 
-    async def read_members(self, url: str, deadline: float) -> None:
+    async def read_members(self, url: str, deadline: float, scope: Scope) -> None:
         """Read the list of members from a node that has just served a request, if that is due. Errors are ignored."""
         seconds = min(CLIENT_MEMBER_CHECK_SECONDS, (deadline - self.driver.seconds()) / 2)
-        if seconds > 0 and not self.closed.is_set() and self.endpoints.begin_reading_members():
+        if seconds > 0 and self.scope.reason is None and self.endpoints.begin_reading_members():
             with suppress(ClientError):
-                response = await self.exchange(url, Request("GET", "/v1/cluster"), seconds, seconds)
+                response = await self.exchange(url, Request("GET", "/v1/cluster"), seconds, seconds, scope)
                 if response.status == 200 and response.cluster == self.endpoints.cluster:
                     members = read_cluster(response.body).members
                     self.endpoints.members_reported([each.http_address for each in members if each.http_address], url)
 
     def check_members(self, failed_url: str) -> None:
         """Look for a member to replace the endpoint. This runs in the background, so unreachable members delay no call."""
-        if not self.closed.is_set():
+        if self.scope.reason is None:
             for url in self.endpoints.begin_checking_members(failed_url):
-                self.driver.start(partial(self._check_member, url))
+                with suppress(NoThread):
+                    self.driver.start(partial(self._check_member, url))
 
     async def _check_member(self, url: str) -> None:
         """Request the name of a member's cluster, without credentials."""
         cluster, reason = None, "it does not belong to this cluster"
         try:
-            stream = await self.driver.send("GET", f"{url}/livez", _ANONYMOUS, None, CLIENT_MEMBER_CHECK_SECONDS)
+            stream = await self.driver.send("GET", f"{url}/livez", _ANONYMOUS, None, CLIENT_MEMBER_CHECK_SECONDS, self.scope)
             stream.close()
             cluster = stream.headers.get("x-hraft-cluster")
         except ClientError as error:
             reason = str(error)
-        if not self.endpoints.member_checked(url, cluster) and not self.closed.is_set():
+        if not self.endpoints.member_checked(url, cluster) and self.scope.reason is None:
             self.log_failure(url, f"{url}: {reason}")
 
     def log_failure(self, url: str, reason: str) -> None:
@@ -190,28 +166,32 @@ class Caller:
         if self.credentials is not None and self.endpoints.is_downgrade(url):
             raise Unavailable(f"{url} has no TLS, unlike the configured endpoints, so no credentials are sent to it")
 
-    async def exchange(self, url: str, request: Request, silence_seconds: float, timeout_seconds: float) -> Response:
+    async def exchange(
+        self, url: str, request: Request, silence_seconds: float, timeout_seconds: float, scope: Scope | None = None
+    ) -> Response:
         """Send a request to one node, once, and return the response.
 
         If the node refuses the credentials, and their file has new ones, the request is sent once more with these.
         The request fails if nothing arrives for `silence_seconds`, or after `timeout_seconds` in total. Raises NotSent,
         ResponseLost, BadResponse.
         """
-        deadline, credentials = self.driver.seconds() + timeout_seconds, self.credentials
-        response = await self._exchange(url, request, credentials, min(silence_seconds, timeout_seconds), deadline)
+        deadline, credentials, scope = self.driver.seconds() + timeout_seconds, self.credentials, scope or self.scope
+        response = await self._exchange(url, request, credentials, min(silence_seconds, timeout_seconds), deadline, scope)
         if response.status > 400 and self.credentials is not None and _refuses_login(response):
             # Another call may have read the file already, so compare with what this one has sent.
             renewed = self.credentials = self.credentials._read_again()
             remaining_seconds = deadline - self.driver.seconds()
-            if renewed != credentials and not self.closed.is_set():
+            if renewed != credentials:
                 if remaining_seconds <= 0:
                     raise NotSent("no time was left to send the new credentials")
-                return await self._exchange(url, request, renewed, min(silence_seconds, remaining_seconds), deadline)
+                return await self._exchange(url, request, renewed, min(silence_seconds, remaining_seconds), deadline, scope)
         return response
 
     async def _exchange(
-        self, url: str, request: Request, credentials: Credentials | None, silence_seconds: float, deadline: float
+        self, url: str, request: Request, credentials: Credentials | None, silence_seconds: float, deadline: float, scope: Scope
     ) -> Response:
+        if scope.reason is not None:
+            raise NotSent(str(scope.reason))
         self.last_url = url
         target = f"{url}{request.path}{'?' if request.query else ''}{request.query}"
         headers = _ANONYMOUS.copy()
@@ -220,39 +200,33 @@ class Caller:
         headers.update(request.headers)
         if request.cluster is not None:
             headers[_HEADER] = request.cluster
-        stream = await self.driver.send(request.method, target, headers, request.body, silence_seconds)
-        if request.is_streamed and stream.status == 200:
+        stream = await self.driver.send(request.method, target, headers, request.body, silence_seconds, scope)
+        if request.is_streamed and stream.status == 200 and not is_page(stream.headers):
             return Response(url, stream.status, stream.headers, stream=stream)
         pieces, size_bytes = [], 0
         try:
+            scope.add(stream.close)
             while piece := await stream.read(max(0.001, min(silence_seconds, deadline - self.driver.seconds()))):
                 pieces.append(piece)
                 size_bytes += len(piece)
                 if size_bytes > CLIENT_ANSWER_BYTES:
                     raise BadResponse(f"the response is larger than {CLIENT_ANSWER_BYTES} bytes")
         finally:
+            scope.discard(stream.close)
             stream.close()
         return Response(url, stream.status, stream.headers, b"".join(pieces))
-
-    def back_off(self, count: int) -> float:
-        """Return the pause after `count` rounds without success."""
-        return pause_seconds(count, self.driver.random())
 
 
 class _Call:
     """One call with all its attempts."""
 
-    def __init__(
-        self, caller: Caller, request: Request, deadline: float, is_patient: bool, is_hasty: bool, stopped: Latch
-    ) -> None:
+    def __init__(self, caller: Caller, request: Request, deadline: float, scope: Scope) -> None:
         self._caller = caller
         self._driver = caller.driver
         self._request = request
         self._started_at = caller.driver.seconds()
         self._deadline = deadline
-        self._is_patient = is_patient
-        self._refused_seconds = 0.0 if is_hasty else CLIENT_REFUSED_SECONDS
-        self._stopped = stopped
+        self._scope = scope
         #: Whether an attempt of this write may have been done.
         self._has_unknown_outcome = False
         self._rounds_count = 0
@@ -269,13 +243,14 @@ class _Call:
         """Implement `Caller.call`."""
         caller, request = self._caller, self._request
         if request.method != "GET":
-            await caller.check_clusters(self._deadline)
+            await caller.check_clusters(self._deadline, self._scope)
         ways = Round(caller.endpoints, request.is_write, request.is_redirected)
         while True:
             is_only_busy = True
             while (way := ways.next()) is not None:
                 verdict, response = await self._attempt(ways, way)
                 if verdict is Verdict.FINAL and response is not None:
+                    self._scope.responded()
                     caller.log.responded()
                     caller.last_error = caller.waiting_since = None
                     if caller.endpoints.are_members_due:
@@ -294,7 +269,7 @@ class _Call:
         if response.status in (401, 403):  # Another request would count as another wrong login.
             return
         try:
-            await self._caller.read_members(response.url, self._deadline)
+            await self._caller.read_members(response.url, self._deadline, self._scope)
         except BaseException:  # Cancelled, for example.
             if response.stream is not None:
                 response.stream.close()
@@ -314,12 +289,16 @@ class _Call:
         self._strangers.discard(way.url)
         try:
             if len(caller.calls_in_progress) > caller.batches.alone_count:
-                response = await caller.batches.send(self, way.url, (request, silence_seconds, longest_seconds), self._deadline)
+                response = await caller.batches.send(
+                    self, way.url, (request, silence_seconds, longest_seconds), self._deadline, self._scope
+                )
                 if response.had_unknown_outcome:
                     self._has_unknown_outcome, response = True, replace(response, had_unknown_outcome=False)
             else:
-                response = await caller.exchange(way.url, request, silence_seconds, longest_seconds)
+                response = await caller.exchange(way.url, request, silence_seconds, longest_seconds, self._scope)
         except NoResponse as error:
+            self._has_unknown_outcome |= request.is_write and not isinstance(error, NotSent)
+            self._check_scope()  # Its end says nothing about the node.
             return self._no_response(ways, way.url, error, silence_seconds), None
         except BadResponse as error:
             self._last_error = f"{way.url}: {error}"
@@ -338,11 +317,10 @@ class _Call:
     def _timeouts(self, remaining_seconds: float) -> tuple[float, float]:
         """Return the longest silence and the longest duration of the next attempt. Raise the error if there is none."""
         caller, request = self._caller, self._request
-        if self._stopped.is_set() or caller.closed.is_set():
-            raise self._deadline_error() if self._has_unknown_outcome else Closed(caller.closed_reason)
+        self._check_scope()
         if remaining_seconds <= 0 or (self._may_give_up and remaining_seconds < self._last_try_seconds):
             raise self._deadline_error()
-        longest_seconds = min(caller.timeouts.timeout_seconds, remaining_seconds)
+        longest_seconds = min(caller.timeouts.timeout_seconds, remaining_seconds, LONGEST_WAIT_SECONDS)
         # A short timeout only helps if the request can be retried.
         if request.is_write and not request.is_repeatable:
             return longest_seconds, longest_seconds
@@ -357,6 +335,11 @@ class _Call:
         )
         return silence_seconds, longest_seconds
 
+    def _check_scope(self) -> None:
+        if (reason := self._scope.reason) is not None:
+            self._last_error = str(reason)
+            raise self._deadline_error() if self._has_unknown_outcome else copy(reason)
+
     def _no_response(self, ways: Round, url: str, error: NoResponse, waited_seconds: float) -> Verdict:
         self._last_error = f"{url}: {error}"
         is_sent = not isinstance(error, NotSent)
@@ -366,7 +349,7 @@ class _Call:
             self._driver.close_idle_connections()
         if error.has_timed_out:
             self._timeouts_count += 1
-            for notify in list(self._caller.on_timeout.values()):
+            for notify in self._caller.on_timeout.copy().values():
                 notify(url, waited_seconds)
         if is_sent:
             self._refusals.clear()
@@ -409,7 +392,7 @@ class _Call:
         return Verdict.RETRY
 
     def _avoid_stranger(self, ways: Round, response: Response) -> Verdict:
-        """Go on with another endpoint after a response that is not from the API. It is final if no endpoint is left."""
+        """Go on with another endpoint after a response that is not from the API. It is final if all endpoints are wrong."""
         url, endpoints = response.url, self._caller.endpoints
         self._last_error = str(error_from(response))
         self._strangers.add(url)
@@ -417,7 +400,9 @@ class _Call:
         ways.failed(is_unreachable=True)
         # Only a status of 4xx rejects a request. With another one, a proxy may have passed it on.
         is_rejected = response.status >= 400
-        if not self._strangers.issuperset(endpoints.urls) or endpoints.reaches_members:
+        # Where the API has been, a proxy has lost its nodes. But other errors may be its verdict on this one request.
+        is_outage = endpoints.has_served and (not is_rejected or response.status == 404 or self._scope.refused_seconds == inf)
+        if is_outage or not self._strangers.issuperset(endpoints.urls) or endpoints.reaches_members:
             return Verdict.RETRY if is_rejected else Verdict.UNKNOWN
         if self._has_unknown_outcome:
             raise self._deadline_error()
@@ -432,7 +417,7 @@ class _Call:
         if verdict is not Verdict.REDIRECT and not has_redirected:
             caller.log_failure(url, self._last_error)
             caller.check_members(url)
-        refused_until = self._started_at + self._refused_seconds
+        refused_until = self._started_at + self._scope.refused_seconds
         caller.waiting_until = min(self._deadline, refused_until) if self._is_refused_everywhere else self._deadline
         if verdict is Verdict.UNKNOWN and self._request.is_write:
             self._has_unknown_outcome = True
@@ -447,21 +432,21 @@ class _Call:
         # Behind a balancer or a stale name, a kept connection would lead to the same failing node in each round.
         if not is_only_busy:
             self._driver.close_idle_connections()
-        seconds = self._caller.back_off(self._rounds_count)
+        seconds = self._scope.back_off(self._rounds_count)
         self._rounds_count += 1
         now = self._driver.seconds()
         if now + seconds >= self._deadline:
             raise self._deadline_error()
-        if self._may_give_up and self._is_refused_everywhere and now - self._started_at >= self._refused_seconds:
+        if self._may_give_up and self._is_refused_everywhere and now - self._started_at >= self._scope.refused_seconds:
             refusals = (f"{url}: {self._refusals[url]}" for url in self._caller.endpoints.urls)
             raise Unavailable(f"no node can be reached: {'; '.join(refusals)}")
-        await self._stopped.wait(seconds)
+        await self._scope.pause(seconds)
 
     @property
     def _is_refused_everywhere(self) -> bool:
-        """Whether the call fails before its deadline, because all endpoints refuse connections."""
+        """Whether all endpoints refuse connections."""
         endpoints = self._caller.endpoints
-        return not self._is_patient and not endpoints.reaches_members and all(url in self._refusals for url in endpoints.urls)
+        return not endpoints.reaches_members and all(url in self._refusals for url in endpoints.urls)
 
     @property
     def _may_give_up(self) -> bool:

@@ -58,6 +58,8 @@ class EndpointList:
         self._first = int(chance * len(self.urls))
         #: The endpoints and members that have not served their last request, the earliest first, and whether each was silent.
         self._failures: dict[str, bool] = {}
+        #: Whether any node has served a request, so that the endpoints are known to be right.
+        self.has_served = False
         self.leader: str | None = None
         self._redirects_paused_until = float("-inf")
         self._redirect_pause_seconds = REDIRECT_PAUSE_SECONDS
@@ -87,6 +89,7 @@ class EndpointList:
 
     def served(self, url: str) -> None:
         """Note that this node has served a request."""
+        self.has_served = True
         self._failures.pop(url, None)
 
     def failed(self, url: str, is_unreachable: bool = False, is_silent: bool = False) -> None:

@@ -7,7 +7,7 @@ and says nothing about the earlier attempt.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from enum import Enum, auto
 from typing import Any, TypeVar
 
@@ -66,7 +66,12 @@ def is_from_stranger(response: Response, problem: dict[str, Any]) -> bool:
     if classify(response.status, problem, is_write=True) is not Verdict.FINAL:
         return False
     # Nodes of earlier releases, and some proxies, omit the cluster.
-    return response.status >= 300 or response.headers.get("content-type", "").startswith("text/html")
+    return response.status >= 300 or is_page(response.headers)
+
+
+def is_page(headers: Mapping[str, str]) -> bool:
+    """Return whether a response is a page for people, such as a proxy shows during maintenance."""
+    return headers.get("content-type", "").startswith("text/html")
 
 
 def decode_write(response: Response, read: Callable[[bytes], T]) -> T:

@@ -2,25 +2,27 @@
 
 The first write opens the session. The cluster keeps the results of the newest SESSION_ANSWERS_COUNT serials, so a write waits
 while one that is older by that many serials is still in progress. Writes get their serials in the order of their arrival.
+
+Threads share a session without a lock, which an exception or a call in a signal handler could find held.
 """
 
 from __future__ import annotations
 
 import os
-import threading
-from collections import deque
 from contextlib import suppress
-from dataclasses import dataclass, field
-from weakref import WeakSet
+from itertools import count
+from math import inf
+from weakref import ref
 
 from msgspec.structs import replace
 
 from hraft import limits
 from hraft.client.drivers.interface import Latch
-from hraft.client.errors import ClientError, Closed, LeaseNotFound, OutcomeUnknown, Unavailable
+from hraft.client.errors import ClientError, LeaseNotFound, OutcomeUnknown, Unavailable
 from hraft.client.routing.caller import Caller
 from hraft.client.routing.clusters import WRONG_CLUSTER, has_ids, has_same_ids
 from hraft.client.routing.outcomes import is_from_stranger, is_result_of_all_attempts
+from hraft.client.routing.scope import Scope
 from hraft.client.wire.encoding import read_session
 from hraft.client.wire.messages import IDEMPOTENCY_KEY, Request, Response, error_from, problem_document
 
@@ -30,34 +32,38 @@ _EXPIRED = ("session_expired", "serial_expired", WRONG_CLUSTER)
 _NOTHING = b'{"compare":[],"then":[],"else":[]}'
 
 
-@dataclass(eq=False)
 class _Session:
-    client_id: str
-    #: The cluster that has the session.
-    cluster: str | None = None
-    next_serial: int = 1
-    #: The serials in progress, lowest first.
-    in_progress: dict[int, None] = field(default_factory=dict)
+    """A session and its serials. Until it is open, only the oldest write goes on, to open it."""
+
+    def __init__(self) -> None:
+        self.client_id: str | None = None
+        #: The cluster that has the session.
+        self.cluster: str | None = None
+        #: How many writes may be in progress after the oldest one.
+        self.room = 0
+        self.serials = count(1)
+        self.waiting: dict[int, Latch] = {}
+        #: The lowest serial in progress, and the higher ones that are done.
+        self._oldest = 1
+        self._done: dict[int, bool] = {}
 
     @property
-    def room(self) -> int:
-        """The number of writes that can begin before the cluster forgets the result of the oldest one in progress."""
-        oldest = next(iter(self.in_progress), self.next_serial)
-        return limits.DEFAULTS.session_answers_count - (self.next_serial - oldest)
+    def last_admitted(self) -> int:
+        """The highest serial whose write can begin before the cluster forgets the result of the oldest one in progress."""
+        return self._oldest + self.room
 
-    def take(self) -> int:
-        serial = self.next_serial
-        self.next_serial += 1
-        self.in_progress[serial] = None
-        return serial
+    def finish(self, serial: int) -> None:
+        self.waiting.pop(serial, None)
+        self._done[serial] = True
+        while self._done.pop(self._oldest, False):  # Only one thread gets each of them.
+            oldest = self._oldest = self._oldest + 1
+            if self.waiting and (woken := self.waiting.get(oldest + self.room)):
+                woken.set()
 
-
-@dataclass(eq=False)
-class _Turn:
-    """A write that waits. Its serial is taken for it, so that no later write can take the room before it runs again."""
-
-    woken: Latch
-    taken: tuple[_Session, int] | None = None
+    def wake_up_to(self, last_serial: float) -> None:
+        for serial, woken in self.waiting.copy().items():
+            if serial <= last_serial:
+                woken.set()
 
 
 class Sessions:
@@ -65,42 +71,38 @@ class Sessions:
 
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
-        self._begin()
-        _all.add(self)
+        self._session = _Session()
+        _all.add(ref(self, _all.discard))
 
-    def _begin(self) -> None:
-        # Several threads can use a blocking client. Nothing is awaited while this is held.
-        self._guard = threading.Lock()
-        self._session: _Session | None = None
-        self._is_opening = False
-        #: The writes that wait for a session or for room, oldest first.
-        self._waiting: deque[_Turn] = deque()
-
-    async def write(self, request: Request, deadline: float) -> Response:
+    async def write(self, request: Request, deadline: float, scope: Scope) -> Response:
         """Make a call that takes effect at most once, even if it is retried. Raises the errors of `Caller.call`.
 
         If another cluster has replaced the one of the session, the write is done there, unless it contains ids of the old one.
         """
-        began_in = self._caller.endpoints.cluster
+        began_in, session, expired_count = self._caller.endpoints.cluster, self._session, 0
         try:
-            for _ in range(_NEW_SESSIONS_COUNT):
-                session, serial = await self._take_serial(deadline)
+            while expired_count < _NEW_SESSIONS_COUNT:
+                session = self._session
+                serial = next(session.serials)
                 try:
+                    if serial > session.last_admitted and not await self._wait_for_room(session, serial, deadline, scope):
+                        continue
+                    if session.client_id is None:
+                        await self._open(session, deadline, scope)
                     if not has_same_ids(began_in, session.cluster) and has_ids(request):
                         raise LeaseNotFound("another cluster has replaced the one with this lease or revision", WRONG_CLUSTER)
                     key = (IDEMPOTENCY_KEY, f"{session.client_id}/{serial}")
                     keyed = replace(request, headers=(*request.headers, key), is_repeatable=True, cluster=session.cluster)
-                    response = await self._caller.call(keyed, deadline)
+                    response = await self._caller.call(keyed, deadline, scope=scope)
                     # Another wrong login would count against the client.
                     if response.had_unknown_outcome and response.status != 401 and not _has_expired(response):
-                        response = await self._settled(keyed, key, response, deadline)
+                        response = await self._settled(keyed, key, response, deadline, scope)
                 finally:
-                    self._done(session, serial)
+                    session.finish(serial)
                 if not _has_expired(response):
                     return response
-                with self._guard:
-                    if self._session is session:
-                        self._session = None
+                expired_count += 1
+                self._give_up(session)
                 if response.had_unknown_outcome:
                     # The write may have been done before the session expired. A new session cannot detect that.
                     call = f"{request.method} {request.path}"
@@ -112,11 +114,10 @@ class Sessions:
             # Ctrl-C, or the time limit of a task, can arrive between any two steps. A serial that stays in progress would stop
             # all later writes.
             if self._caller.driver.is_blocking or isinstance(error, KeyboardInterrupt):
-                self._session, self._is_opening = None, False
-                self._wake_up()
+                self._give_up(session)
             raise
 
-    async def _settled(self, keyed: Request, key: tuple[str, str], refusal: Response, deadline: float) -> Response:
+    async def _settled(self, keyed: Request, key: tuple[str, str], refusal: Response, deadline: float, scope: Scope) -> Response:
         """Try to learn the outcome of a write whose retry was refused before it reached the session.
 
         An earlier attempt may have been done, or may still be. An empty transaction with the same serial prevents that, which
@@ -124,108 +125,62 @@ class Sessions:
         """
         empty = replace(keyed, method="POST", path="/v1/txn", query="", headers=(key,), body=_NOTHING)
         with suppress(ClientError):
-            probe = await self._caller.call(empty, deadline)
+            probe = await self._caller.call(empty, deadline, scope=scope)
             if probe.status == 200 and not is_from_stranger(probe, {}):
                 return replace(refusal, had_unknown_outcome=False)
             if problem_document(probe).get("code") == "serial_reused":
-                response = await self._caller.call(keyed, deadline)
+                response = await self._caller.call(keyed, deadline, scope=scope)
                 if is_result_of_all_attempts(keyed, response):
                     return response
         return refusal
 
-    async def close(self, deadline: float) -> None:
-        """Close the session."""
-        session, self._session = self._session, None
-        if session is not None:
+    async def close(self, scope: Scope) -> None:
+        """Close the session, within the deadline of the scope."""
+        self._give_up(session := self._session)
+        if session.client_id is not None:
             request = Request("DELETE", f"/v1/sessions/{session.client_id}", is_write=True, cluster=session.cluster)
-            await self._caller.call(request, deadline)
+            await self._caller.call(request, scope.deadline, scope=scope)
 
-    async def _take_serial(self, deadline: float) -> tuple[_Session, int]:
-        """Return the session and the next serial. Open a session if there is none, and wait while it has no room."""
-        with self._guard:
-            session = self._session
-            if session is not None and session.room > 0 and not self._waiting:
-                return session, session.take()
-        turn = _Turn(self._caller.driver.latch())
-        try:
-            with self._guard:
-                self._waiting.append(turn)
-            self._wake_up()
-            return await self._wait_for(turn, deadline)
-        except BaseException:
-            self._stop_waiting(turn)
-            raise
-
-    async def _wait_for(self, turn: _Turn, deadline: float) -> tuple[_Session, int]:
-        while True:
-            with self._guard:
-                if turn.taken is not None:
-                    return turn.taken
-                opens_session = self._session is None and not self._is_opening
-                if opens_session:
-                    self._is_opening = True
-                else:
-                    turn.woken = self._caller.driver.latch()
-            if opens_session:
-                try:
-                    await self._open(deadline)
-                finally:
-                    self._is_opening = False
-                self._wake_up()
-                continue
-            await turn.woken.wait(deadline - self._caller.driver.seconds())
-            if not turn.woken.is_set() and turn.taken is None:
-                reason = "no session was opened" if self._session is None else "older writes of this client are still in progress"
+    async def _wait_for_room(self, session: _Session, serial: int, deadline: float, scope: Scope) -> bool:
+        """Wait until the write can begin. Return False if it needs a serial of the next session."""
+        woken = session.waiting[serial] = scope.driver.latch()
+        if session is self._session and serial > session.last_admitted:
+            await scope.pause(deadline - scope.driver.seconds(), woken)
+            scope.check()
+            if not woken.is_set():
+                is_open = session.client_id is not None
+                reason = "older writes of this client are still in progress" if is_open else "no session was opened"
                 raise Unavailable(f"deadline exceeded: {reason}")
+        return session is self._session
 
-    async def _open(self, deadline: float) -> None:
+    async def _open(self, session: _Session, deadline: float, scope: Scope) -> None:
         try:
-            response = await self._caller.call(Request("POST", "/v1/sessions", body=b"", is_write=True), deadline)
+            response = await self._caller.call(Request("POST", "/v1/sessions", body=b"", is_write=True), deadline, scope=scope)
         except OutcomeUnknown as error:
-            if self._caller.closed.is_set():
-                raise Closed(self._caller.closed_reason) from error
+            scope.check()
             raise Unavailable(f"no response in time, nothing was written; last error: {self._caller.last_error}") from error
         if response.status >= 300:
             raise error_from(replace(response, had_unknown_outcome=False))  # An unused session does no harm.
-        self._session = _Session(read_session(response.body), response.cluster)
+        session.client_id, session.cluster = read_session(response.body), response.cluster
+        session.room = limits.DEFAULTS.session_answers_count - 1
+        session.wake_up_to(session.last_admitted)
 
-    def _stop_waiting(self, turn: _Turn) -> None:
-        """Remove a write that was cancelled or has failed. If it has got a serial in the meantime, give that back."""
-        with self._guard:
-            if turn.taken is not None:
-                session, serial = turn.taken
-                del session.in_progress[serial]
-            elif turn in self._waiting:
-                self._waiting.remove(turn)
-        self._wake_up()
-
-    def _done(self, session: _Session, serial: int) -> None:
-        with self._guard:
-            del session.in_progress[serial]
-        self._wake_up()
-
-    def _wake_up(self) -> None:
-        """Give serials to as many waiting writes as there is room for, or wake up the first one to open a session."""
-        woken = []
-        with self._guard:
-            session = self._session
-            if session is None and self._waiting and not self._is_opening:
-                woken.append(self._waiting[0].woken)
-            while session is not None and self._waiting and session.room > 0:
-                turn = self._waiting.popleft()
-                turn.taken = session, session.take()
-                woken.append(turn.woken)
-        for latch in woken:
-            latch.set()
+    def _give_up(self, session: _Session) -> None:
+        """Let later writes, and those that wait, use a new session."""
+        if self._session is session:
+            self._session = _Session()
+        session.wake_up_to(inf)
 
 
-_all: WeakSet[Sessions] = WeakSet()
+#: Not a WeakSet, in whose callbacks an exception of a signal handler would be lost.
+_all: set[ref[Sessions]] = set()
 
 
 def _after_fork() -> None:
     """Begin with new sessions. The cluster would regard the writes of a child process as repetitions of those of its parent."""
-    for sessions in tuple(_all):
-        sessions._begin()
+    for reference in _all.copy():
+        if (sessions := reference()) is not None:
+            sessions._session = _Session()
 
 
 if hasattr(os, "register_at_fork"):

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
 from hraft.client.credentials import Credentials
-from hraft.client.drivers.interface import NotSent, ResponseLost
+from hraft.client.drivers.interface import ENDLESS, Ending, NotSent, ResponseLost
 from hraft.client.errors import OutcomeUnknown, Unavailable
 from hraft.client.recipes.leases import Lease
 from hraft.client.recipes.locks import Lock
+from hraft.client.routing.scope import RELEASED
 from hraft.client.wire.messages import Request, Response
 from hraft.simulation.clients.calm import Calm
 from hraft.simulation.clients.progress import Call, Progress, Waiter
@@ -75,15 +76,16 @@ class Program:
             self.world.marks["a write got through with stale names"] += has("stale_names")
 
     @contextmanager
-    def wanting(self, name: str, lock: Callable[[], Lock]) -> Iterator[None]:
-        """Judge each wait for a lock in the block. `lock` returns it, because an election makes a new one for each campaign."""
+    def wanting(self, name: str, wanted: Lock) -> Iterator[None]:
+        """Judge each wait for a lock in the block."""
 
         def has_turn() -> bool:
-            wanted = lock()
-            if wanted._entry is None or wanted._fence is not None:
+            if (acquisition := wanted._acquisition) is None or acquisition.lease is None or acquisition.fence is not None:
+                return False
+            if acquisition.scope.reason is RELEASED:
                 return False
             holders = self.world.history.queue(wanted._prefix)[: wanted._limit]
-            return wanted._entry.lease.id in [record.lease for record in holders]
+            return acquisition.lease.id in [record.lease for record in holders]
 
         waiter = Waiter(f"the lock {name!r}", self.now_seconds, has_turn)
         self.progress.waiters.append(waiter)
@@ -114,7 +116,8 @@ class Program:
             response = await self._call(request, deadline, **options)
         except (Unavailable, OutcomeUnknown) as error:
             # A lost response ends a write without a session, and a slow request has time for only two attempts.
-            if (request.is_repeatable or isinstance(error, Unavailable)) and not request.is_slow:
+            is_wanted = (options.get("scope") or self.client._scope).reason is None
+            if is_wanted and (request.is_repeatable or isinstance(error, Unavailable)) and not request.is_slow:
                 self.progress.call_failed(call.what, call.began_at_seconds, given_seconds, error)
             raise
         finally:
@@ -161,18 +164,26 @@ class _Driver(SimulatedDriver):
         connections = (stream._connection for stream in self._streams)
         return any(each.is_forgotten or each not in self._world.servers.connections for each in connections)
 
-    async def send(self, method: str, url: str, headers: Mapping[str, str], body: bytes | None, timeout_seconds: float) -> Any:
+    async def send(
+        self,
+        method: str,
+        url: str,
+        headers: Mapping[str, str],
+        body: bytes | None,
+        timeout_seconds: float,
+        scope: Ending = ENDLESS,
+    ) -> Any:
         """Send a request, and note what became of it."""
         call = self.calls.get(asyncio.current_task())
         if url.endswith("/v1/batch"):
-            stream = await super().send(method, url, headers, body, timeout_seconds)
+            stream = await super().send(method, url, headers, body, timeout_seconds, scope)
             self._world.marks["a node has refused a batch"] += stream.status == 404
             return stream
         if call is None or url.endswith(("/livez", "/v1/cluster")):  # The client asks these on the side.
-            return await super().send(method, url, headers, body, timeout_seconds)
+            return await super().send(method, url, headers, body, timeout_seconds, scope)
         call.requests_count += 1
         try:
-            stream = await super().send(method, url, headers, body, timeout_seconds)
+            stream = await super().send(method, url, headers, body, timeout_seconds, scope)
         except NotSent:
             call.requests_count -= 1
             raise

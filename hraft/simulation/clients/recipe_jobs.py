@@ -5,10 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from random import Random
-from typing import cast
 
 from hraft.client.errors import ClientError
-from hraft.client.recipes.once import JobRun
 from hraft.client.transactions import Compare, Fence, Put
 from hraft.simulation.clients.jobs import cancelled_after, tolerating
 from hraft.simulation.clients.plan import JOBS_SECONDS
@@ -49,7 +47,7 @@ async def lock(
     )
     if random.random() < 0.2:
         await wanted.holder()
-    with cancelled_after(program, random.choice(_PATIENCES_SECONDS)), program.wanting(name, lambda: wanted):
+    with cancelled_after(program, random.choice(_PATIENCES_SECONDS)), program.wanting(name, wanted):
         async with wanted as fence:
             program.hold(wanted.lease, began_at_seconds, name, limit)
             queued_count = len(program.world.history.queue(_queue(name)))
@@ -103,7 +101,7 @@ async def elect(program: Program, random: Random) -> None:
     """Lead for a while."""
     election, began_at_seconds = program.client.elect("election", ttl_seconds=program.ttl_seconds), program.now_seconds
     try:
-        with cancelled_after(program, random.choice(_PATIENCES_SECONDS)), program.wanting("election", lambda: election._lock):
+        with cancelled_after(program, random.choice(_PATIENCES_SECONDS)), program.wanting("election", election._lock):
             fence = await election.campaign(program.name, random.choice((None, 0, 5)))
             program.hold(election._lock.lease, began_at_seconds, "election")
             await election.proclaim(f"{program.name} is ready")
@@ -144,7 +142,7 @@ async def _run_job(program: Program, random: Random, period: int) -> None:
     world, began_at_seconds = program.world, program.now_seconds
     # Each period has its own job, so its mark is a new key, which a full store refuses.
     name, successes = f"job{period}", world.successes.setdefault(period, [])
-    run = cast(JobRun, program.client.once(name, f"period-{period}", ttl_seconds=program.ttl_seconds))
+    run = program.client.once(name, f"period-{period}", ttl_seconds=program.ttl_seconds)
     ended_at_seconds = None
 
     def is_marked() -> bool:
@@ -155,7 +153,7 @@ async def _run_job(program: Program, random: Random, period: int) -> None:
             world.report(Violation(rule, f"{program.name}: period {period}{detail}"))
 
     try:
-        with program.wanting(name, lambda: run._lock):
+        with program.wanting(name, run._lock):
             async with run as is_mine:
                 if not is_mine:
                     world.marks["a job was done already"] += 1

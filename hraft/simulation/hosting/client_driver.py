@@ -15,12 +15,16 @@ from hraft.client.drivers.interface import (
     CLOSED_BY_NODE,
     CONNECT_TIMEOUT,
     CONNECT_TIMEOUT_SECONDS,
+    ENDED,
+    ENDLESS,
     IDLE_SECONDS,
     INCOMPLETE,
     BackgroundTask,
     Disk,
+    Ending,
     NotSent,
     ResponseLost,
+    Task,
     response_timeout,
 )
 from hraft.lock_keys import LockHolder
@@ -72,7 +76,7 @@ class SimulatedDriver:
         self.disk: Disk = _Disk(servers)
         self._servers = servers
         self._chance = servers.world.stream(f"driver/{name}")
-        self._tasks: dict[asyncio.Task[None], None] = {}
+        self._tasks: dict[asyncio.Task[None], Task] = {}
         self._streams: dict[_Stream, None] = {}
         #: The idle connections to each address, and since when they are idle.
         self._pools: dict[str, deque[tuple[Connection, float]]] = defaultdict(deque)
@@ -91,11 +95,18 @@ class SimulatedDriver:
     def latch(self) -> _Latch:
         return _Latch(self.loop)
 
-    def start(self, task: BackgroundTask) -> None:
+    def start(self, task: BackgroundTask, delay_seconds: float = 0.0) -> None:
         _check_running(self.loop)
-        running = self.loop.spawn(task())
-        self._tasks[running] = None
+        if delay_seconds:
+            self.loop.call_later(delay_seconds, self.start, task)
+            return
+        started = Task(task)
+        running = self.loop.spawn(started.run())
+        self._tasks[running] = started
         running.add_done_callback(self._tasks.pop)
+
+    def shielded(self, work: Callable[[], object], timeout_seconds: float) -> None:
+        work()
 
     async def in_thread(self, work: Callable[[], T]) -> T:
         try:
@@ -109,18 +120,27 @@ class SimulatedDriver:
         await asyncio.sleep(0)
 
     async def send(
-        self, method: str, url: str, headers: Mapping[str, str], body: bytes | None, timeout_seconds: float
+        self,
+        method: str,
+        url: str,
+        headers: Mapping[str, str],
+        body: bytes | None,
+        timeout_seconds: float,
+        scope: Ending = ENDLESS,
     ) -> _Stream:
         _check_running(self.loop)
         address, _, target = url.partition("://")[2].partition("/")
         began_at, outcome, stream = self.seconds(), "cancelled", None
+        ended = self.latch()
         try:
-            connection = self._idle_connection(address) or await self._connect(address, timeout_seconds)
+            scope.add(ended.set)
+            connection = self._idle_connection(address) or await self._connect(address, timeout_seconds, ended)
             stream = _Stream(self.loop, connection, partial(self._release, address))
             self._streams[stream] = None
             fields = {**headers, "Host": address, "Content-Length": len(body or b"")}
             lines = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
             connection.send(f"{method} /{target} HTTP/1.1\r\n{lines}\r\n".encode() + (body or b""))
+            scope.add(stream.close)
             await stream.wait_for_headers(began_at + timeout_seconds, response_timeout(timeout_seconds))
             outcome = f"{stream.status} from {connection.node.node_id}"
             return stream
@@ -131,6 +151,9 @@ class SimulatedDriver:
                 stream.close()
             raise
         finally:
+            scope.discard(ended.set)
+            if stream is not None:
+                scope.discard(stream.close)
             self.tell(f"{self.name}: {method} {address}/{target[:60]}, sent at {began_at:.3f}: {outcome}")
 
     def close_idle_connections(self) -> None:
@@ -139,7 +162,7 @@ class SimulatedDriver:
                 pool.pop()[0].close()
 
     async def close(self) -> None:
-        tasks = [task for task in self._tasks if task is not asyncio.current_task()]
+        tasks = [running for running, task in self._tasks.items() if not task.is_spared]
         for task in tasks:
             task.cancel()
         try:
@@ -166,7 +189,7 @@ class SimulatedDriver:
             connection.close()
         return None
 
-    async def _connect(self, address: str, timeout_seconds: float) -> Connection:
+    async def _connect(self, address: str, timeout_seconds: float, ended: _Latch) -> Connection:
         routes, host = self._servers.routes, address.partition(":")[0]
         # Less than the whole timeout, as in the real drivers, to tell an unreachable node from one that does not respond.
         deadline = self.seconds() + min(CONNECT_TIMEOUT_SECONDS, 0.9 * timeout_seconds)
@@ -174,13 +197,15 @@ class SimulatedDriver:
         if node is not None:
             arrives_at = self.seconds() + routes.delay_seconds(self.name, node)
             while arrives_at < deadline:
-                await asyncio.sleep(arrives_at - self.seconds())
+                await ended.wait(arrives_at - self.seconds())
+                if ended.is_set():
+                    raise NotSent(ENDED)
                 if not routes.is_cut(self.name, node):
                     if not node.is_up:
                         raise NotSent("connection refused")
                     return Connection(self._servers, self.name, host, node)
                 arrives_at += RETRANSMISSION_SECONDS
-        await asyncio.sleep(deadline - self.seconds())
+        await ended.wait(deadline - self.seconds())
         raise NotSent(CONNECT_TIMEOUT, has_timed_out=True)
 
     def _release(self, address: str, stream: _Stream, connection: Connection) -> None:

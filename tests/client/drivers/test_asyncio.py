@@ -35,7 +35,7 @@ def test_a_write_that_waits_for_dns_was_not_sent(monkeypatch):
 
     monkeypatch.setattr(DefaultResolver, "resolve", never)
     monkeypatch.setattr(asyncio_driver, "CONNECT_TIMEOUT_SECONDS", 0.01)
-    monkeypatch.setattr("hraft.client.routing.caller.pause_seconds", lambda *arguments: 5.0)
+    monkeypatch.setattr("hraft.client.routing.scope.pause_seconds", lambda *arguments: 5.0)
     with pytest.raises(Unavailable, match="timeout while connecting"):
         run(write())
 

@@ -56,6 +56,7 @@ class CacheTestCase(ClientTestCase):
         client._caller.driver.wall_seconds = lambda: self.epoch_seconds + self.cluster.clock.seconds()
         mirror = client.mirror(prefix, **{"cache": self.path, **options})
         self.addCleanup(mirror._stop)
+        self.last_client = client
         return mirror
 
     def begun(self, *arguments, **options):
@@ -242,7 +243,7 @@ class WritingTests(CacheTestCase):
 
     def test_the_last_change_is_written_at_the_end(self):
         ends = (lambda mirror: mirror.close(), lambda mirror: self.done(mirror.__aexit__(None, None, None)))
-        for size, end in enumerate((*ends, lambda mirror: self.done(mirror._client.close()))):
+        for size, end in enumerate((*ends, lambda mirror: self.done(self.last_client.close()))):
             mirror = self.begun()
             self.put(f"last {size}")
             end(mirror)

@@ -10,6 +10,7 @@ from unittest.mock import patch
 from twisted.internet.defer import Deferred
 
 from hraft import limits
+from hraft.client.drivers.interface import NoThread
 from hraft.client.errors import InvalidSettings, LoginNeeded, Unavailable
 from hraft.client.mirrors import change_queue
 from hraft.client.mirrors.follower import MIRROR_REFUSED_SECONDS
@@ -166,7 +167,7 @@ class MirrorTests(ClientTestCase):
     def test_a_change_is_delivered_later_if_no_thread_can_be_started(self) -> None:
         seen: list[Change] = []
         self.begun(on_change=seen.append)
-        with patch.object(self.client._caller.driver, "start", side_effect=RuntimeError("can't start new thread")):
+        with patch.object(self.client._caller.driver, "start", side_effect=NoThread("can't start new thread")):
             self.cluster.apply(Set(b"flags/a", b"1"))
         self.cluster.advance(MIRROR_REFUSED_SECONDS)
         self.assertEqual(1, len(seen))

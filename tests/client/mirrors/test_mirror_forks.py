@@ -41,6 +41,7 @@ class InheritanceTests(ClientTestCase):
         self.assertEqual("1", child["first"].text)
         self.assertEqual(100, child.age_seconds)
         child._start()
+        self.cluster.advance(0)
         self.assertEqual([[("1", "2")]], self.reported())
         self.assertEqual(0, child.age_seconds)
 
@@ -51,6 +52,7 @@ class InheritanceTests(ClientTestCase):
         self.cluster.apply(Set(b"web/first", b"2"))
         self.assertEqual(Settings(1), children[0].value)
         children[0]._start()
+        self.cluster.advance(0)
         self.assertEqual(Settings(2), children[0].value)
         self.assertEqual([[("1", "2")]], self.reported())
 
@@ -60,6 +62,7 @@ class InheritanceTests(ClientTestCase):
         child = self.child(parent, model=Settings)
         self.assertEqual(("web/second",), child.error.keys)
         child._start()
+        self.cluster.advance(0)
         self.assertEqual(Settings(1), child.value)
         self.cluster.apply(Delete(b"web/second"))
         self.assertEqual([[("1", "2")]], self.reported())
@@ -70,4 +73,5 @@ class InheritanceTests(ClientTestCase):
         child = self.child(parent, model=Settings)
         self.cluster.apply(Delete(b"web/second"))
         child._start()
+        self.cluster.advance(0)
         self.assertIsNone(child.error)

@@ -122,6 +122,7 @@ class OutageTests(ClientTestCase):
     def test_closing_an_observer_ends_its_read(self):
         observer, step = self.observer_that_reads_again()
         observer.close()
+        self.cluster.advance(0)
         self.failureResultOf(step, StopAsyncIteration)
 
     def test_resigning_ends_the_wait(self):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import patch
+
 from twisted.internet.defer import CancelledError
 from twisted.internet.task import deferLater
 
@@ -128,6 +130,17 @@ class CallbackTests(ClientTestCase):
         self.lose(self.done(lock.acquire()))
         self.assertEqual((["last", "slow"], ["warning", "exception", "exception"]), (told, logged))
 
+    def test_a_renewal_with_an_unexpected_error_keeps_the_lock_or_tells_the_holder(self):
+        lock, told = self.client.lock("jobs", ttl_seconds=9), []
+        lock.on_lost(lambda: told.append("lost"))
+        self.done(lock.acquire())
+        for seconds, expected in ((4, []), (10, ["lost"])):
+            with patch.object(self.client._caller.driver, "send", side_effect=RuntimeError("reentrant call")):
+                self.cluster.advance(seconds)
+                self.assertEqual(expected, told)
+            self.cluster.advance(20)
+            self.assertEqual(not expected, lock.is_held)
+
     def test_an_outage_during_the_check_of_the_key(self):
         """The callback is not delayed by a read that waits for the deadline of the client."""
         lock, told = self.client.lock("jobs", ttl_seconds=6), []
@@ -162,6 +175,7 @@ class ReleaseTests(ClientTestCase):
         releasing = self.begin(lock.release())
         self.cluster.stopped.clear()
         releasing.cancel()
+        self.cluster.advance(0)
         self.failureResultOf(releasing, CancelledError)
         self.assertEqual(0, self.cluster.store.leases_count)
 

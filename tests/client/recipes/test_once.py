@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.task import deferLater
 
-from hraft.client.errors import LockLost, LockTimeout, Refused
-from hraft.kv.commands import RevokeLease
+from hraft import Compare, Put
+from hraft.client.errors import LockLost, LockTimeout, Refused, Unavailable
+from hraft.client.routing.scope import CLOSED
+from hraft.kv.commands import Delete, RevokeLease
 from tests.client.client_cases import ClientTestCase
 from tests.support.fake_cluster import Response
 
@@ -31,7 +34,10 @@ class OnceTests(ClientTestCase):
         first, *others = (self.begin(self.job("2027-03")) for _ in range(20))
         self.cluster.advance(100)
         self.assertNoResult(others[0])
+        # Otherwise the fake cluster would run all clients within each other.
+        self.cluster.faults.extend([lambda received: deferLater(self.cluster.clock, 0, self.cluster.answer, received)] * 200)
         self.runs[0][1].callback(None)
+        self.cluster.advance(0)
         self.assertEqual([True] + [False] * 19, [self.successResultOf(each) for each in (first, *others)])
         self.assertEqual([(b"mail/once", b"2027-03")], [(key, record.value) for key, record in self.cluster.store.range()])
         self.assertEqual((0, []), (self.cluster.store.leases_count, self.cluster.clock.getDelayedCalls()))
@@ -46,11 +52,38 @@ class OnceTests(ClientTestCase):
         self.runs[2][1].callback(None)
         self.assertEqual((True, False, 3), (self.successResultOf(succeeding), self.successResultOf(last), len(self.runs)))
 
+    def test_a_job_writes_through_its_fence_only_while_it_is_its_own(self):
+        run = self.client.once("mail", "1")
+        self.fails(LockLost, run.put("sent", "early"))
+        self.assertIs(True, self.done(run.__aenter__()))
+        self.done(run.put("sent", "1"))
+        self.assertFalse(self.done(run.txn([], [Compare("sent").version == 0], [Put("sent", "2")])).succeeded)
+        self.cluster.apply(Delete(run.fence.key))
+        self.fails(LockLost, run.txn([Put("sent", "late")], otherwise=[Put("sent", "late")]))
+        self.assertRaises(LockLost, lambda: run.fence)
+        self.assertEqual(b"2", self.cluster.store.get(b"sent").value)
+
+    def test_closing_lets_the_successor_of_a_lost_job_begin(self):
+        run = self.client.once("mail", "1")
+        self.done(run.__aenter__())
+        run._lock.lease._release(is_lost=True)
+
+        async def end():
+            async with self.client:
+                await run.__aexit__(None, None, None)
+
+        self.fails(LockLost, end())
+        self.assertEqual(0, self.cluster.store.leases_count)
+
+    def test_a_job_that_must_not_wait_does_not_outlast_an_outage(self):
+        self.cluster.faults.append(lambda received: self.cluster.down.update(self.cluster.nodes))
+        self.fails(Unavailable, self.client.once("mail", "1", timeout_seconds=0).__aenter__(), seconds=6)
+
     def test_the_next_client_takes_over_from_a_dead_machine(self):
         """Its lease expires."""
         self.begin(self.job("1", self.client))
         second = self.begin(self.job("1"))
-        self.client._caller.stop_background_tasks()
+        self.client._scope.end(CLOSED)
         self.cluster.advance(16)
         self.runs[1][1].callback(None)
         self.assertTrue(self.successResultOf(second))

@@ -9,6 +9,7 @@ from hraft import Closed, ConditionFailed, LoginNeeded, Unavailable, limits
 from hraft.client.credentials import Credentials, read_credentials
 from hraft.client.drivers.interface import NotSent
 from hraft.client.errors import OutcomeUnknown
+from hraft.client.routing.scope import CLOSED
 from hraft.client.transactions import Get
 from hraft.kv.commands import Set
 from tests.client.client_cases import client_on
@@ -107,7 +108,7 @@ def test_a_first_write_that_is_closed_while_its_session_opens_says_so():
     client, lost = client_on(cluster, cluster.endpoints.split(",")[0]), Deferred()
     cluster.faults.append(lambda received: lost.addCallback(lambda _: cluster.lose_request(received)))
     writing = Deferred.fromCoroutine(client.put("a", "1")).addErrback(lambda failure: failure.type)
-    client._caller.closed.set()
+    client._scope.end(CLOSED)
     lost.callback(None)
     cluster.advance(1)
     assert Closed is writing.result
@@ -146,7 +147,7 @@ def test_a_write_whose_response_did_not_fit_is_done_once_and_never_called_undone
 def test_writes_whose_connection_never_opens_are_not_done():
     program = Program(deadline_seconds=5)
 
-    async def time_out(url, request, silence_seconds, timeout_seconds):
+    async def time_out(url, request, silence_seconds, timeout_seconds, scope):
         await program.client._caller.driver.latch().wait(silence_seconds + 0.06)
         raise NotSent("no connection in time", has_timed_out=True)
 
@@ -157,7 +158,7 @@ def test_writes_whose_connection_never_opens_are_not_done():
 def test_nothing_is_sent_after_close():
     program = Program()
     running = [Deferred.fromCoroutine(program.client.get("a")).addErrback(lambda failure: failure.type) for _ in range(3)]
-    program.client._caller.closed.set()
+    program.client._scope.end(CLOSED)
     program.cluster.clock.advance(0)
     assert ([Closed] * 3, []) == ([each.result for each in running], program.cluster.received)
 

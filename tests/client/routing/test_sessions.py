@@ -6,23 +6,13 @@ from collections import Counter
 
 from twisted.internet.task import deferLater
 
-from hraft.client.drivers.twisted import _Latch
 from tests.client.client_cases import ClientTestCase
-
-
-class LateLatch(_Latch):
-    """Wakes up its task in the next turn, as those of asyncio and of threads do."""
-
-    async def wait(self, timeout_seconds):
-        await super().wait(timeout_seconds)
-        await deferLater(self._clock, 0)
 
 
 class OrderTests(ClientTestCase):
     def setUp(self):
         super().setUp()
         clock = self.cluster.clock
-        self.client._caller.driver.latch = lambda: LateLatch(clock)
         self.cluster.faults.extend([lambda received: deferLater(clock, 0.125, self.cluster.answer, received)] * 5000)
 
     def test_a_new_write_does_not_pass_those_that_wait(self):
@@ -48,4 +38,5 @@ class OrderTests(ClientTestCase):
         writes[0].addCallback(lambda _: writes[64].addErrback(lambda _: None).cancel())
         self.cluster.advance(1, step=0.125)
         self.assertEqual(64, len(self.requests("PUT")))
-        self.assertEqual({}, self.client._sessions._session.in_progress)
+        for _ in range(65):
+            self.done(self.client.put("a", "1"), seconds=0.5)

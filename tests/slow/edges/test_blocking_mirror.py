@@ -87,7 +87,7 @@ def test_a_wrong_value_at_the_start(client):
     block = client.mirror("wrong/", model=Settings)
     with pytest.raises(InvalidSettings), block:
         pass
-    assert not block._wrapped._is_following
+    assert not block._wrapped._followers
     settings = client.mirror("wrong/", model=Settings)
     with pytest.raises(InvalidSettings, match="wrong/first"):
         _ = settings.value

@@ -1,0 +1,66 @@
+"""Two tasks that share a lock object never use or release each other's acquisition."""
+
+from twisted.internet.defer import Deferred
+
+from hraft import LockLost
+from hraft.kv.commands import RevokeLease
+from tests.client.client_cases import ClientTestCase
+
+
+class SharingTests(ClientTestCase):
+    def setUp(self):
+        super().setUp()
+        self.lock = self.client.lock("jobs", raise_if_lost=True)
+
+    def lose(self):
+        self.cluster.apply(RevokeLease(self.lock.lease.id))
+        self.cluster.advance(6)
+
+    async def block(self, work):
+        async with self.lock:
+            await work()
+
+    async def careful(self):
+        try:
+            await self.lock.acquire()
+        finally:
+            await self.lock.release()
+
+    def test_nobody_enters_until_a_block_that_has_lost_its_lock_has_ended(self):
+        work = Deferred()
+        first = self.begin(self.block(lambda: work))
+        self.lose()
+        self.fails(RuntimeError, self.block(Deferred))
+        self.fails(RuntimeError, self.careful())
+        work.callback(None)
+        self.failureResultOf(first, LockLost)
+        self.done(self.careful())
+
+    def test_a_task_that_was_refused_releases_nothing_even_if_the_holder_has_started_it(self):
+        async def hold():
+            await self.lock.acquire()
+            self.fails(RuntimeError, self.careful())
+
+        self.done(hold())
+        self.assertTrue(self.lock.is_held)
+        self.done(self.lock.release())
+        self.assertEqual(0, self.cluster.store.leases_count)
+
+    def test_a_holder_that_acquires_twice_can_still_release(self):
+        async def hold():
+            await self.lock.acquire()
+            await self.careful()
+
+        self.fails(RuntimeError, hold())
+        self.assertEqual(0, self.cluster.store.leases_count)
+
+    def test_a_block_can_acquire_its_lock_again(self):
+        async def again():
+            self.lose()
+            await self.lock.acquire()
+            await self.lock.release()
+            await self.begin(self.lock.acquire())
+            await self.lock.put("a", "1")
+
+        self.done(self.block(again))
+        self.assertEqual(0, self.cluster.store.leases_count)

@@ -1,0 +1,17 @@
+"""A blocking program can be interrupted or closed at any line of hraft."""
+
+from contextlib import closing
+
+import pytest
+
+from tests.support.interruptions import EVENTS, RECIPES, Surroundings, judge_lines
+
+
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("event", EVENTS)
+@pytest.mark.parametrize("recipe", RECIPES)
+def test_each_line(cluster, monkeypatch, may_block, record_property, recipe, event):
+    with closing(Surroundings(cluster, monkeypatch)) as surroundings:
+        runs_count = judge_lines(surroundings, recipe, event)
+    record_property("runs_count", runs_count)
+    assert runs_count > 10

@@ -1,0 +1,152 @@
+"""What the shared code expects of each of the four drivers, and what callbacks may do with each."""
+
+import asyncio
+import math
+import socket
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import pytest
+import pytest_twisted
+from twisted.internet.defer import maybeDeferred
+
+from hraft import AsyncioClient, BlockingClient, Closed, TwistedClient
+from hraft.client.drivers.blocking import run
+from tests.support.processes import PATIENCE_SECONDS, wait_until
+
+
+async def waking_only_schedules(client):
+    driver, inside, seen = client._scope.driver, threading.local(), []
+    begun, woken, done = (driver.latch() for _ in range(3))
+
+    async def task():
+        seen.append(getattr(inside, "call", None))
+        begun.set()
+        await woken.wait(PATIENCE_SECONDS)
+        seen.append(getattr(inside, "call", None))
+        done.set()
+
+    for call, awaited in ((lambda: driver.start(task), begun), (woken.set, done)):
+        inside.call = call
+        call()
+        inside.call = None
+        await awaited.wait(PATIENCE_SECONDS)
+    assert [None, None] == seen
+    await client.close()
+
+
+async def closing_in_a_callback(client, cause):
+    driver = client._scope.driver
+    caused, done = driver.latch(), driver.latch()
+
+    async def shut_down(*_):
+        await caused.wait(PATIENCE_SECONDS)
+        await client.close()
+        await driver.let_others_run()
+        done.set()
+
+    await cause(shut_down)
+    caused.set()
+    await done.wait(PATIENCE_SECONDS)
+    assert done.is_set()
+    with pytest.raises(Closed):
+        await client.get("a")
+
+
+async def closing_in_on_lost(client):
+    async def lose(callback):
+        lease = await client.lease(1)
+        lease.on_lost(callback)
+        lease._expires_at = 0
+        lease.start_keepalive()
+
+    await closing_in_a_callback(client, lose)
+
+
+async def closing_in_on_change(client):
+    async def change(callback):
+        await client.mirror("a", on_change=callback).__aenter__()
+        await client.put("a", "1")
+
+    await closing_in_a_callback(client, change)
+
+
+def in_asyncio(work):
+    with ThreadPoolExecutor(1) as thread:  # This one may have the event loop of Twisted's asyncio reactor.
+        thread.submit(asyncio.run, work).result()
+
+
+RUNNERS = {
+    "asyncio": lambda rule, *given, **options: in_asyncio(rule(AsyncioClient(*given, **options))),
+    "blocking": lambda rule, *given, **options: run(rule(BlockingClient(*given, **options)._wrapped)),
+    "twisted": lambda rule, *given, **options: rule(TwistedClient(*given, **options)),
+}
+RULES = pytest.mark.parametrize("rule", [waking_only_schedules, closing_in_on_lost, closing_in_on_change])
+
+
+@RULES
+@pytest.mark.parametrize("kind", RUNNERS)
+@pytest_twisted.ensureDeferred
+async def test_a_real_driver(hraft_node, kind, rule):
+    await maybeDeferred(RUNNERS[kind], rule)
+
+
+@RULES
+def test_the_simulated_driver(hraft_cluster, rule):
+    cluster = hraft_cluster(seed=1)
+    cluster.run(rule(cluster.client()))
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+@pytest.mark.parametrize("kind", RUNNERS)
+@pytest_twisted.ensureDeferred
+async def test_the_end_of_a_scope_ends_a_request_or_a_handshake_that_gets_no_response(kind, scheme, monkeypatch):
+    async def rule(client):
+        scope = client._scope.child()
+
+        async def end():
+            connection = stack.enter_context((await scope.driver.in_thread(listener.accept))[0])
+            await scope.driver.in_thread(lambda: connection.recv(1))
+            scope.end(Closed("ended"))
+
+        async with client:
+            scope.driver.start(end)
+            with pytest.raises(Closed, match="ended"):
+                await client._scoped(scope).put("a", "1")
+
+    monkeypatch.setattr("hraft.client.routing.caller.attempt_seconds", lambda *_, **__: 3600)
+    monkeypatch.setattr(f"hraft.client.drivers.{kind}.CONNECT_TIMEOUT_SECONDS", 3600)
+    with socket.create_server(("127.0.0.1", 0)) as listener, ExitStack() as stack:
+        url = f"{scheme}://127.0.0.1:{listener.getsockname()[1]}"
+        await maybeDeferred(RUNNERS[kind], rule, url, timeout_seconds=math.inf, deadline_seconds=math.inf)
+
+
+def test_threads_write_without_a_deadline(hraft_node, may_block):
+    with BlockingClient(deadline_seconds=math.inf, timeout_seconds=math.inf) as client, ThreadPoolExecutor(80) as threads:
+        assert list(range(1, 401)) == sorted(threads.map(client.increment, ["a"] * 400))
+
+
+def test_a_holder_is_told_although_the_program_has_cancelled_all_tasks(hraft_node):
+    async def main():
+        async with AsyncioClient() as client:
+            lost, lease = asyncio.Event(), (await client.lease(1)).start_keepalive()
+            lease.on_lost(lost.set)
+            await asyncio.sleep(0)
+            for task in asyncio.all_tasks() - {asyncio.current_task()}:
+                task.cancel()
+            lease._expires_at = 0
+            await asyncio.wait_for(lost.wait(), PATIENCE_SECONDS)
+
+    in_asyncio(main())
+
+
+def test_only_a_lock_that_was_entered_needs_an_owner(hraft_node, may_block):
+    with BlockingClient() as client:
+        client.lock("acquired", ttl_seconds=3600).acquire()
+        stack = ExitStack()
+        stack.enter_context(client.lock("entered", ttl_seconds=3600))
+        assert client.lock("entered").holder()
+        del stack
+        wait_until(lambda: not client.lock("entered").holder(), "the lock is released")
+        assert client.lock("acquired").holder()

@@ -1,0 +1,44 @@
+"""A program can be cancelled or closed in any wait, and at any line. tests/long has all lines, and this file a sample."""
+
+import asyncio
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from functools import partial
+from types import SimpleNamespace
+
+import pytest
+import pytest_twisted
+from twisted.internet import defer, reactor, task
+
+from hraft import AsyncioClient, TwistedClient
+from tests.support.interruptions import EVENTS, RECIPES, Surroundings, judge_lines, judge_waits
+
+pytestmark = pytest.mark.parametrize("recipe", RECIPES)
+
+ASYNCIO = SimpleNamespace(client=AsyncioClient, start=asyncio.create_task, sleep=asyncio.sleep, cancelled=asyncio.CancelledError)
+TWISTED = SimpleNamespace(
+    client=TwistedClient, start=defer.ensureDeferred, sleep=partial(task.deferLater, reactor), cancelled=defer.CancelledError
+)
+
+
+@pytest.fixture
+def surroundings(cluster, monkeypatch):
+    with closing(Surroundings(cluster, monkeypatch)) as made:
+        yield made
+
+
+def test_some_lines_of_a_blocking_program(surroundings, recipe, may_block):
+    for event in ("interrupt", "close"):
+        assert judge_lines(surroundings, recipe, event, stride=151)
+
+
+def test_each_wait_with_asyncio(surroundings, recipe):
+    with ThreadPoolExecutor(1) as thread:  # This one may have the event loop of Twisted's asyncio reactor.
+        for event in EVENTS:
+            assert thread.submit(asyncio.run, judge_waits(surroundings, recipe, event, ASYNCIO)).result()
+
+
+@pytest_twisted.ensureDeferred
+async def test_each_wait_with_twisted(surroundings, recipe):
+    for event in EVENTS:
+        assert await judge_waits(surroundings, recipe, event, TWISTED)
