@@ -15,7 +15,7 @@ from hraft.client.drivers.interface import NoThread
 from hraft.client.errors import ClientError, ConditionFailed, KeyNotFound, LeaseNotFound, Refused, Unavailable
 from hraft.client.results import DeleteResult, GetDone, KeyValue, LeaseListed, LeaseTimes, Page, PutResult, TxnResult
 from hraft.client.routing.caller import Caller
-from hraft.client.routing.outcomes import decode_write
+from hraft.client.routing.outcomes import decode_key_write, decode_write
 from hraft.client.routing.scope import Scope
 from hraft.client.routing.sessions import Sessions
 from hraft.client.routing.timeouts import CLIENT_FIRST_ATTEMPT_SECONDS
@@ -93,16 +93,18 @@ class Calls:
         """
         earlier = [] if revision is None else [("revision", str(to_integer(revision, "revision")))]
         query = query_of([*freshness(level, max_lag_seconds, min_revision), *earlier])
+        key = to_bytes(key, "a key")
         response = await self._call(Request("GET", key_path(key), query))
         try:
-            return encoding.read_pair(check_success(response).body)
+            return encoding.read_pair(check_success(response, key).body, key)
         except KeyNotFound:
             return None
 
     async def ttl(self, key: Key) -> float | None:
         """Return the seconds until a key expires, by its time to live or its lease; None if it has neither, or does not exist."""
+        key = to_bytes(key, "a key")
         try:
-            return await self._remaining_seconds(key_path(key, "ttl"))
+            return await self._remaining_seconds(key_path(key, "ttl"), key)
         except KeyNotFound:
             return None
         except Refused as error:
@@ -114,8 +116,8 @@ class Calls:
         except LeaseNotFound:
             return None
 
-    async def _remaining_seconds(self, path: str) -> float | None:
-        return encoding.read_remaining_seconds(check_success(await self._call(Request("GET", path))).body)
+    async def _remaining_seconds(self, path: str, key: bytes | None = None) -> float | None:
+        return encoding.read_remaining_seconds(check_success(await self._call(Request("GET", path)), key).body, key)
 
     async def get_many(
         self,
@@ -194,8 +196,9 @@ class Calls:
         query += [("ttl", str(to_seconds(ttl_seconds)))] if ttl_seconds is not None else []
         query += [("prev", None)] if want_previous else []
         headers = (("If-None-Match", "*"),) if if_absent else if_match(if_revision)
+        key = to_bytes(key, "a key")
         request = Request("PUT", key_path(key), query_of(query), headers, to_bytes(value, "a value"), is_redirected=True)
-        return decode_write(await self._write(request), encoding.read_put)
+        return decode_key_write(await self._sent(request), encoding.read_put, key)
 
     async def increment(self, key: Key, by: int = 1, *, ttl_seconds: Ttl | None = None) -> int:
         """Add `by` to the whole number in a key, atomically, and return the sum. A missing key counts as 0.
@@ -206,9 +209,10 @@ class Calls:
         amount = to_integer(by, "by")
         query: list[Pair] = [("by", str(amount))]
         query += [("ttl", str(to_seconds(ttl_seconds)))] if ttl_seconds is not None else []
+        key = to_bytes(key, "a key")
         request = Request("POST", key_path(key, "increment"), query_of(query), is_redirected=True)
         try:
-            return decode_write(await self._write(request), encoding.read_sum)
+            return decode_key_write(await self._sent(request), encoding.read_sum, key)
         except Refused as error:
             if error.code not in ("not_found", "upgrade_needed"):
                 raise
@@ -244,10 +248,11 @@ class Calls:
     async def delete(self, key: Key, *, if_revision: int | None = None, want_previous: bool = False) -> DeleteResult:
         """Delete a key. A missing key is only an error with `if_revision` (ConditionFailed)."""
         query = query_of([("prev", None)] if want_previous else [])
+        key = to_bytes(key, "a key")
         request = Request("DELETE", key_path(key), query, if_match(if_revision), is_redirected=True)
         response = await self._sent(request)
         try:
-            return decode_write(check_success(response), encoding.read_deleted)
+            return decode_key_write(response, encoding.read_deleted, key)
         except KeyNotFound as error:
             if if_revision is not None:
                 raise ConditionFailed(error.detail, error.code, error.status, error.members) from error

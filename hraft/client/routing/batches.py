@@ -10,7 +10,7 @@ gets no response from it, and is sent alone.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from math import frexp
@@ -71,6 +71,29 @@ class _Responses(Struct):
 
 
 _decoder = msgspec.json.Decoder(_Responses)
+
+
+def batch_request(requests: Iterable[Request], cluster: str | None) -> Request:
+    """Return the request that carries these."""
+    parts = [
+        _Part(each.method, f"{each.path}?{each.query}" if each.query else each.path, dict(each.headers), each.body or b"")
+        for each in requests
+    ]
+    return Request("POST", "/v1/batch", body=msgspec.json.encode({"requests": parts}), cluster=cluster)
+
+
+def read_batch(response: Response, count: int) -> list[Response]:
+    """Return the responses to the `count` parts of a batch. Raises BadResponse."""
+    try:
+        parts = _decoder.decode(response.body).responses
+    except (msgspec.MsgspecError, ValueError, RecursionError) as error:
+        raise BadResponse(str(error)) from error
+    if len(parts) != count:
+        raise BadResponse(f"a batch of {count} requests has got {len(parts)} responses")
+    if (cluster := response.cluster) is not None:
+        for part in parts:
+            part.headers["x-hraft-cluster"] = cluster
+    return [Response(response.url, part.status, part.headers, bytes(part.body) or part.body_base64) for part in parts]
 
 
 class _Batch:
@@ -230,7 +253,7 @@ class Batches:
             batch.error = None
         except NoResponse as error:
             batch.error = error
-        except (BadResponse, msgspec.MsgspecError, ValueError, RecursionError) as error:
+        except BadResponse as error:
             self._proven.discard(url)
             batch.error = ResponseLost(f"the response to a batch is not valid: {error}")
         finally:
@@ -245,19 +268,14 @@ class Batches:
         self._proven.discard(url)
 
     async def _responses(self, url: str, cluster: str | None, requests: dict[object, _Attempt]) -> dict[object, Response]:
-        parts = [
-            _Part(each.method, f"{each.path}?{each.query}" if each.query else each.path, dict(each.headers), each.body or b"")
-            for each, _, _ in requests.values()
-        ]
-        _, silences, durations = zip(*requests.values(), strict=True)
-        body = msgspec.json.encode({"requests": parts})
-        request = Request("POST", "/v1/batch", body=body, cluster=cluster)
+        parts, silences, durations = zip(*requests.values(), strict=True)
+        request = batch_request(parts, cluster)
         response = await self._exchange(url, request, max(silences), max(durations), self._scope)
         if 300 <= response.status < 400:
             raise BadResponse(f"it has the status {response.status}")
         if response.status >= 400:
             return dict.fromkeys(requests, response) if self._holds_for_each(response) else {}
-        found = _decoder.decode(response.body).responses
+        found = read_batch(response, len(requests))
         self._proven.add(url)
         responses = {}
         for call, part in zip(requests, found, strict=True):
@@ -265,9 +283,7 @@ class Batches:
                 continue
             if part.status == 413 and not requests[call][0].is_write:
                 self._note_large_value(requests[call][0].path)
-            if response.cluster is not None:
-                part.headers["x-hraft-cluster"] = response.cluster
-            responses[call] = Response(url, part.status, part.headers, bytes(part.body) or part.body_base64)
+            responses[call] = part
         return responses
 
     def _note_large_value(self, path: str) -> None:

@@ -21,6 +21,7 @@ from hraft.client.routing.batches import Batches
 from hraft.client.routing.clusters import TWO_CLUSTERS, WRONG_CLUSTER, has_ids, has_same_ids
 from hraft.client.routing.endpoints import CLIENT_MEMBER_CHECK_SECONDS, EndpointList, Round, Way
 from hraft.client.routing.event_log import EventLog
+from hraft.client.routing.key_paths import KeyPaths
 from hraft.client.routing.outcomes import Verdict, classify, is_from_stranger, is_page, is_result_of_all_attempts
 from hraft.client.routing.scope import Scope
 from hraft.client.routing.timeouts import ResponseTimes, Timeouts, attempt_seconds
@@ -63,7 +64,8 @@ class Caller:
         self._has_checked_clusters = len(endpoints) == 1
         self.response_times = ResponseTimes()
         self.calls_in_progress: set[object] = set()
-        self.batches = Batches(self.scope, self.exchange, has_login=credentials is not None)
+        self.key_paths = KeyPaths(self.exchange)
+        self.batches = Batches(self.scope, self.key_paths.send, has_login=credentials is not None)
 
     def deadline(self, within_seconds: float | None = None) -> float:
         """Return the deadline of a call that begins now, on the clock of the driver."""
@@ -295,7 +297,7 @@ class _Call:
                 if response.had_unknown_outcome:
                     self._has_unknown_outcome, response = True, replace(response, had_unknown_outcome=False)
             else:
-                response = await caller.exchange(way.url, request, silence_seconds, longest_seconds, self._scope)
+                response = await caller.key_paths.send(way.url, request, silence_seconds, longest_seconds, self._scope)
         except NoResponse as error:
             self._has_unknown_outcome |= request.is_write and not isinstance(error, NotSent)
             self._check_scope()  # Its end says nothing about the node.

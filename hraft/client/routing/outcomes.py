@@ -12,7 +12,7 @@ from enum import Enum, auto
 from typing import Any, TypeVar
 
 from hraft.client.errors import BadResponse, OutcomeUnknown
-from hraft.client.wire.messages import IDEMPOTENCY_KEY, Request, Response, problem_document
+from hraft.client.wire.messages import IDEMPOTENCY_KEY, Request, Response, check_success, problem_document
 
 T = TypeVar("T")
 
@@ -79,4 +79,14 @@ def decode_write(response: Response, read: Callable[[bytes], T]) -> T:
     try:
         return read(response.body)
     except BadResponse as error:
+        raise OutcomeUnknown(str(error)) from error
+
+
+def decode_key_write(response: Response, read: Callable[[bytes, bytes], T], key: bytes) -> T:
+    """Decode the response to a write of one key. Raises its error, or OutcomeUnknown if it is about another key."""
+    try:
+        return read(check_success(response, key).body, key)
+    except BadResponse as error:
+        if response.status >= 300 and "code" not in problem_document(response):  # It has not reached the API.
+            raise
         raise OutcomeUnknown(str(error)) from error

@@ -1,10 +1,12 @@
 """Conversion between JSON or URLs and the client's values. docs/http-api.md defines the format.
 
-Unknown members are ignored, so that older clients work with newer nodes. Invalid responses raise BadResponse.
+Unknown members are ignored, so that older clients work with newer nodes. Invalid responses raise BadResponse, and so
+do those that name another key than the argument `key`.
 """
 
 from __future__ import annotations
 
+import re
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, TypeAlias, TypeVar
@@ -13,7 +15,7 @@ from urllib.parse import quote_from_bytes
 import msgspec
 
 from hraft import limits
-from hraft.client.errors import BadKey, BadResponse
+from hraft.client.errors import BadKey, BadResponse, ConditionFailed, Refused
 from hraft.client.results import (
     Change,
     ClusterView,
@@ -35,6 +37,10 @@ from hraft.client.results import (
 from hraft.client.transactions import Comparison, Delete, Get, Increment, Operation, Put, Txn, to_bytes, to_integer, to_seconds
 
 T = TypeVar("T")
+
+#: How nodes name the beginning of a missing key. Only ASCII without escapes is spelled alike by each Python.
+_MISSING_KEY = re.compile(r"key '([ -\[\]-~]+)' does not exist")
+_MISSING_KEY_BYTES = 40
 
 
 class _Bytes(msgspec.Struct, gc=False):
@@ -113,7 +119,7 @@ class _Txn(_TxnNested, kw_only=True):
     revision: int
 
 
-class _Remaining(msgspec.Struct):
+class _Remaining(_Bytes, kw_only=True):
     remaining: float | None
 
 
@@ -188,35 +194,58 @@ def read_object(body: bytes) -> dict[str, Any]:
     return _read(dict[str, Any], body)
 
 
-def read_pair(body: bytes) -> KeyValue:
+def _check_key(named: bytes, key: bytes | None) -> None:
+    """Raise BadResponse if a response names another key than that of its request."""
+    if named != key and key is not None:
+        wanted, found = (each[:80].decode("utf-8", "backslashreplace") for each in (key, named))
+        raise BadResponse(f"the response for the key {wanted!r} is about {found!r}; check the proxies before the nodes")
+
+
+def check_refusal(error: Refused, key: bytes) -> None:
+    """Raise BadResponse if an error is about another key than that of its request."""
+    if isinstance(error, ConditionFailed) and error.current is not None:
+        _check_key(error.current.key, key)
+    elif found := _MISSING_KEY.fullmatch(error.detail):
+        _check_key(found[1].encode()[:_MISSING_KEY_BYTES], key[:_MISSING_KEY_BYTES])
+
+
+def read_pair(body: bytes, key: bytes | None = None) -> KeyValue:
     """Decode the response to GET of a key."""
-    return _read(_Record, body).pair()
+    pair = _read(_Record, body).pair()
+    _check_key(pair.key, key)
+    return pair
 
 
-def read_sum(body: bytes) -> int:
+def read_sum(body: bytes, key: bytes | None = None) -> int:
     """Decode the response to an increment."""
-    value = read_pair(body).value
+    value = read_pair(body, key).value
     try:
         return int(value)
     except ValueError as error:
         raise BadResponse(f"the sum of an increment is not a number: {value[:40]!r}") from error
 
 
-def read_remaining_seconds(body: bytes) -> float | None:
+def read_remaining_seconds(body: bytes, key: bytes | None = None) -> float | None:
     """Decode the response to GET of a time to live or a lease."""
-    return _read(_Remaining, body).remaining
+    times = _read(_Remaining, body)
+    if key is not None:
+        _check_key(times.key_bytes(), key)
+    return times.remaining
 
 
-def read_put(body: bytes) -> PutResult:
+def read_put(body: bytes, key: bytes | None = None) -> PutResult:
     """Decode the response to PUT of a key."""
     put = _read(_Put, body)
     previous = put.prev.pair() if put.prev else None
-    return PutResult(put.key_bytes(), put.revision, put.create_revision, put.version, put.lease or None, previous)
+    _check_key(named := put.key_bytes(), key)
+    return PutResult(named, put.revision, put.create_revision, put.version, put.lease or None, previous)
 
 
-def read_deleted(body: bytes) -> DeleteResult:
+def read_deleted(body: bytes, key: bytes | None = None) -> DeleteResult:
     """Decode the response to DELETE of a key, a range or a lease."""
     deleted = _read(_Deleted, body)
+    if deleted.prev:
+        _check_key(deleted.prev.key_bytes(), key)
     return DeleteResult(deleted.deleted, deleted.revision, deleted.prev.pair() if deleted.prev else None)
 
 
@@ -398,12 +427,16 @@ def _where(operation: Delete | Get) -> dict[str, Any]:
 Pair: TypeAlias = "tuple[str, str | bytes | None]"
 
 
-def key_path(key: str | bytes, route: str = "kv") -> str:
+def key_path(key: bytes, route: str = "kv") -> str:
     """Return the path of a key. Raises BadKey."""
-    named = to_bytes(key, "a key")
-    if not 1 <= len(named) <= limits.KEY_BYTES:
-        raise BadKey(f"a key has 1 to {limits.KEY_BYTES} bytes, and not {len(named)}", "bad_key", 400)
-    return f"/v1/{route}/{quote_from_bytes(named, safe='/').replace('.', '%2E')}"
+    if not 1 <= len(key) <= limits.KEY_BYTES:
+        raise BadKey(f"a key has 1 to {limits.KEY_BYTES} bytes, and not {len(key)}", "bad_key", 400)
+    return f"/v1/{route}/{quoted_key(key)}"
+
+
+def quoted_key(key: bytes) -> str:
+    """Return a key as a part of a path."""
+    return quote_from_bytes(key, safe="/").replace(".", "%2E")
 
 
 def query_of(pairs: Iterable[Pair]) -> str:

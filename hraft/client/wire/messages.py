@@ -10,7 +10,7 @@ from msgspec import Struct, field
 
 from hraft.client.drivers.interface import ResponseStream
 from hraft.client.errors import BY_CODE, BadResponse, ConditionFailed, OutcomeUnknown, Refused
-from hraft.client.wire.encoding import read_record
+from hraft.client.wire.encoding import check_refusal, read_record
 
 IDEMPOTENCY_KEY = "Idempotency-Key"
 
@@ -60,8 +60,8 @@ def problem_document(response: Response) -> dict[str, Any]:
         return {}
 
 
-def error_from(response: Response) -> Refused | BadResponse | OutcomeUnknown:
-    """Convert an error response to an exception."""
+def error_from(response: Response, key: bytes | None = None) -> Refused | BadResponse | OutcomeUnknown:
+    """Convert an error response to an exception. Raises BadResponse if it is about another key."""
     problem = problem_document(response)
     code = problem.get("code")
     if response.had_unknown_outcome:
@@ -74,10 +74,13 @@ def error_from(response: Response) -> Refused | BadResponse | OutcomeUnknown:
     refused = BY_CODE.get(code, Refused)(detail, code, response.status, problem)
     if isinstance(refused, ConditionFailed):
         refused.current = read_record(problem.get("current"))
+    if key is not None:
+        check_refusal(refused, key)
     return refused
 
 
-def check_success(response: Response) -> Response:
+def check_success(response: Response, key: bytes | None = None) -> Response:
+    """Raise the error in a response, or BadResponse if that is about another key."""
     if response.status >= 300:
-        raise error_from(response)
+        raise error_from(response, key)
     return response
