@@ -13,7 +13,7 @@ from msgspec import Struct
 from hraft.client.calls import Calls
 from hraft.client.errors import ClientError, LeaseLost, LeaseNotFound, LockLost, LockTimeout
 from hraft.client.recipes.leases import Lease, grant_lease
-from hraft.client.recipes.lock_queue import QueueEntry, in_order
+from hraft.client.recipes.lock_queue import QueueEntry, first_holder, in_order
 from hraft.client.results import GetDone, TxnDone, TxnResult
 from hraft.client.routing.scope import ABANDONED, RELEASED, Scope
 from hraft.client.transactions import Compare, Comparison, Fence, Get, Operation, Put, Txn
@@ -54,6 +54,7 @@ class Acquisition:
         #: None until the lease is granted, and until it is this client's turn.
         self.lease: Lease | None = None
         self.fence: Fence | None = None
+        self._may_wait_for_etcd = False
 
     @property
     def is_held(self) -> bool:
@@ -95,6 +96,7 @@ class Acquisition:
         limit = None if terms.describe is None else terms.limit
         entry = QueueEntry(self._client._scoped(waiting), terms.prefix, lease.start_keepalive(), value, limit)
         fence = await entry.join()
+        self._may_wait_for_etcd = entry.etcd is not None
         if has_waited := entry.must_wait:
             if scope.driver.seconds() >= scope.timeout_at:
                 raise LockTimeout
@@ -171,9 +173,11 @@ class Acquisition:
         calls = self._client._scoped(scope.child(within_seconds=_MESSAGE_SECONDS, refused_seconds=0))
         try:
             page = await calls.get_many(self._terms.prefix, limit=_MESSAGE_KEYS_COUNT)
+            queue = in_order(page.pairs, self._terms.prefix)
+            if self._may_wait_for_etcd:
+                return await first_holder(calls, self._terms.prefix, queue)
         except ClientError:
             return None
-        queue = in_order(page.pairs, self._terms.prefix)
         return read_holder(queue[0].value) if queue else None
 
 

@@ -2,7 +2,8 @@
 
 A queue has one key for each participant, `name/kind-<lease>`, attached to its lease. They are ordered by create_revision, as in
 etcd's recipe, and the first `limit` have their turn. `kind` allows a lock and an election with the same name. Other keys with the
-same prefix are ignored.
+same prefix are ignored. The turn for a lock also needs all earlier keys of etcd's clients to be gone (`etcd_entries`), which in
+turn wait for each earlier key below `name/`.
 
 The cost does not depend on the length of the queue. A participant watches only a few keys directly ahead of its own, and reads
 only keys that were there when it joined: no key can be added ahead of it.
@@ -11,15 +12,17 @@ only keys that were there when it joined: no key can be added ahead of it.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import cast
 
 from hraft import limits
 from hraft.client.calls import Calls
-from hraft.client.errors import Compacted, LeaseLost, Refused
+from hraft.client.errors import Compacted, Forbidden, LeaseLost, Refused
+from hraft.client.recipes.etcd_entries import EtcdEntries
 from hraft.client.recipes.leases import Lease
-from hraft.client.results import GetDone, KeyValue, PutDone
+from hraft.client.results import GetDone, KeyValue, PutDone, TxnResult
 from hraft.client.transactions import Fence, Get, Put, to_bytes
-from hraft.lock_keys import read_holder
+from hraft.lock_keys import LockHolder, read_holder
 
 #: The most keys at the end of the queue that the transaction of a join returns.
 _JOIN_KEYS_COUNT = 200
@@ -28,6 +31,8 @@ _NARROW_LIMIT = 4
 #: Ranges cannot be read backwards, but the id of a lease is a log index. So the end of a busy queue is among the keys whose lease
 #: is at most this many entries older, for each holder that the queue admits. In other cases, a join reads the whole queue.
 _RECENT_ENTRIES_COUNT = 24
+#: The most keys in the range of etcd's clients that the transaction of a join returns.
+_JOIN_ETCD_KEYS_COUNT = 8
 
 
 def queue_prefix(name: str | bytes, kind: str) -> bytes:
@@ -61,6 +66,22 @@ async def read_queue(
             return in_order(pairs, prefix), revision
 
 
+def _etcd_entries(client: Calls, prefix: bytes) -> EtcdEntries | None:
+    name, _, kind = prefix.rpartition(b"/")
+    return EtcdEntries(client, name) if kind == b"lock-" else None
+
+
+async def first_holder(client: Calls, prefix: bytes, queue: list[KeyValue]) -> LockHolder | None:
+    """Return who holds a lock: the first of its queue, or an earlier client of etcd if the user may read its key."""
+    if (etcd := _etcd_entries(client, prefix)) is not None:
+        with suppress(Forbidden):
+            for entry in (await etcd.read())[0]:
+                is_earlier = not queue or entry.create_revision < queue[0].create_revision
+                if is_earlier and (pair := await client.get(entry.key)):
+                    return read_holder(pair.value)
+    return read_holder(queue[0].value) if queue else None
+
+
 class QueueEntry:
     """The key of one participant in a queue. `limit` is None if the values of the queue are not those of `LockHolder`."""
 
@@ -78,6 +99,8 @@ class QueueEntry:
         self._revision = 0
         #: This key, and all that are ahead of it, are before this one.
         self._end = prefix + b"\xff"
+        #: None if the join has shown that no client of etcd can be ahead.
+        self.etcd = _etcd_entries(client, prefix)
 
     @property
     def must_wait(self) -> bool:
@@ -96,7 +119,7 @@ class QueueEntry:
             *([Get(recent_start, self._end, limit=_JOIN_KEYS_COUNT, keys_only=True)] if is_narrow else []),
             Put(self.key, self._value, self.lease.id),
         )
-        done = await self._client.txn((), operations)
+        done = await self._put(operations)
         oldest, put = cast("GetDone", done.results[0]), cast("PutDone", done.results[-1])
         fence = Fence(self.key, put.record.create_revision)
         self.lease._key = self.key
@@ -117,7 +140,29 @@ class QueueEntry:
             name = self._prefix.rpartition(b"/")[0].decode("utf-8", "backslashreplace")
             detail = f"the lock {name!r} is in use with a limit of {used}, and not {self._limit}"
             raise Refused(f"{detail}: pass the same limit in all clients, or use another name", "different_limit")
+        await self._plan_for_etcd(fence)
         return fence
+
+    async def _put(self, operations: tuple[Get | Put, ...]) -> TxnResult:
+        """Execute the transaction of a join. Before its last operation, it looks for clients of etcd."""
+        if (etcd := self.etcd) is None:
+            return await self._client.txn((), operations)
+        with suppress(Forbidden):
+            look = Get(etcd.start, etcd.end, limit=_JOIN_ETCD_KEYS_COUNT, keys_only=True)
+            done = await self._client.txn((), (*operations[:-1], look, operations[-1]))
+            seen = cast("GetDone", done.results[-2])
+            etcd.keys_count = seen.count
+            if seen.count == len(seen.pairs) and not etcd.among(seen.pairs):
+                self.etcd = None
+            return done
+        # The user may be limited to the keys of the queue, or may have got all its permissions just now.
+        done = await self._client.txn((), operations)
+        try:
+            etcd.keys_count = await self._client.count(start=etcd.start, end=etcd.end)
+        except Forbidden as error:
+            self.etcd = None
+            self._client._scope.log.write("info", "a lock does not wait for clients of etcd: %s", str(error))
+        return done
 
     async def wait_for_turn(self, fence: Fence) -> None:
         """Wait for the turn, or for the end of the client's scope. Raises LeaseLost, and the errors of client calls."""
@@ -127,6 +172,7 @@ class QueueEntry:
             await self._wait_for_departures()
             if self.lease.is_held:
                 await self._read(fence, with_values=self._limit > 1)
+                await self._plan_for_etcd(fence)
         raise LeaseLost("the lease was lost while waiting")
 
     async def _read(self, fence: Fence, with_values: bool) -> list[KeyValue]:
@@ -151,6 +197,13 @@ class QueueEntry:
         self._ahead, self._blocking_count = {pair.key for pair in ahead[1 - 2 * self._limit :]}, self._limit
         self._revision = revision
         self._end = max([self.key, *(pair.key for pair in ahead)]) + b"\0"
+
+    async def _plan_for_etcd(self, fence: Fence) -> None:
+        """If nobody else is in the way, choose an earlier client of etcd to wait for. Those share a lock with nobody."""
+        if self.etcd is not None and not self.must_wait:
+            entries, revision = await self.etcd.read(self.key, self._limit)
+            if ahead := [pair.key for pair in entries if pair.create_revision < fence.revision]:
+                self._ahead, self._blocking_count, self._revision = {ahead[-1]}, 1, revision
 
     async def _wait_for_departures(self) -> None:
         """Wait until the turn may have come, or until the cluster no longer has the changes since the queue was read."""

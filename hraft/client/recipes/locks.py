@@ -23,11 +23,11 @@ from hraft.client.errors import LockLost
 from hraft.client.recipes.acquisition import Acquisition, Terms
 from hraft.client.recipes.claims import Claims, User
 from hraft.client.recipes.leases import Lease
-from hraft.client.recipes.lock_queue import queue_prefix, read_queue
+from hraft.client.recipes.lock_queue import first_holder, queue_prefix, read_queue
 from hraft.client.results import TxnResult
 from hraft.client.routing.scope import ABANDONED, Scope
 from hraft.client.transactions import Comparison, Fence, Operation, Put, Ttl, to_bytes, to_integer, to_seconds, to_text
-from hraft.lock_keys import LockHolder, read_holder
+from hraft.lock_keys import LockHolder
 
 T = TypeVar("T")
 
@@ -137,10 +137,10 @@ class Lock:
     async def holder(self) -> LockHolder | None:
         """Return who holds the lock, or None if it is free. Of several holders, return the first.
 
-        Clients of hraft 0.1 have not stored who they are.
+        Clients of etcd and of hraft 0.1 have not stored who they are.
         """
         queue, _ = await read_queue(self._client, self._prefix)
-        return read_holder(queue[0].value) if queue else None
+        return await first_holder(self._client, self._prefix, queue)
 
     async def txn(
         self, then: Sequence[Operation], compare: Sequence[Comparison] = (), otherwise: Sequence[Operation] = ()

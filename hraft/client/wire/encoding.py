@@ -136,6 +136,16 @@ class _Leases(msgspec.Struct):
     next: int | None = None
 
 
+class _Holder(_Bytes, kw_only=True):
+    fence: int
+    lease: int
+
+
+class _Holders(msgspec.Struct):
+    locks: list[_Holder]
+    revision: int
+
+
 class _Session(msgspec.Struct):
     client: str
 
@@ -296,6 +306,12 @@ def read_leases(body: bytes) -> tuple[list[LeaseListed], int | None]:
     """Decode a page of leases. Return them, and the id after which the next page begins, or None."""
     page = _read(_Leases, body)
     return [LeaseListed(lease.id, lease.ttl, lease.keys_count) for lease in page.leases], page.next
+
+
+def read_holders(body: bytes) -> tuple[list[KeyValue], int]:
+    """Decode a list of locks. Return the keys of the holders, with only their create_revision and lease, and the revision."""
+    listed = _read(_Holders, body)
+    return [KeyValue(each.key_bytes(), b"", each.fence, 0, 0, each.lease) for each in listed.locks], listed.revision
 
 
 def read_session(body: bytes) -> str:
