@@ -46,7 +46,7 @@ def chromium() -> Iterator[Any]:
 class DashboardTab:
     """A browser tab with the dashboard of one node."""
 
-    def __init__(self, browser: Any, address: str, **options: Any) -> None:
+    def __init__(self, browser: Any, address: str, scheme: str = "http", **options: Any) -> None:
         self.context = browser.new_context(**{"viewport": {"width": 1280, "height": 900}, **options})
         self.context.set_default_timeout(1000 * PATIENCE_SECONDS)
         self.page = self.context.new_page()
@@ -56,8 +56,9 @@ class DashboardTab:
         self.page.on("pageerror", lambda error: self.complaints.append(str(error)))
         #: Requests to other hosts than the node.
         self.foreign: list[str] = []
-        self.page.on("request", lambda request: request.url.startswith(f"http://{address}/") or self.foreign.append(request.url))
-        self.page.goto(f"http://{address}/")
+        url = f"{scheme}://{address}/"
+        self.page.on("request", lambda request: request.url.startswith(url) or self.foreign.append(request.url))
+        self.page.goto(url)
 
     def wait_for(self, selector: str, text: str) -> None:
         """Wait until the element contains the text. The page's policy forbids to evaluate a function repeatedly."""

@@ -1,0 +1,30 @@
+"""The proxies of docs/deploying.md before real nodes with TLS. Only addresses and the paths of files are replaced."""
+
+from __future__ import annotations
+
+import re
+import ssl
+from contextlib import AbstractContextManager
+
+import pytest
+
+from tests.support import certificates
+from tests.support.pages import first_block
+from tests.support.processes import ProcessCluster
+from tests.support.proxies import Proxy, haproxy, needs_haproxy, needs_nginx, nginx
+
+KINDS = [pytest.param("nginx", marks=needs_nginx), pytest.param("haproxy", marks=needs_haproxy)]
+
+
+def documented_proxy(cluster: ProcessCluster, kind: str, nodes_count: int = 1) -> AbstractContextManager[Proxy]:
+    """Start the nodes, and return their proxy. A single node stands for all three, and redirects no client past the proxy."""
+    made, ca = certificates.node("localhost", "127.0.0.1", "hraft.example"), certificates.ca()
+    cluster.context = ssl.create_default_context(cafile=ca)
+    cluster.certificates_of = lambda _: [f"--cert={made.certificate}", f"--key={made.key}", f"--cacert={ca}"]
+    nodes = cluster.start(nodes_count, "--inmem")
+    files = {"ca.pem": ca, "proxy.pem": made.certificate, "proxy-key.pem": made.key}
+    text, count = re.subn(r":?\b443\b", "{address}", first_block("deploying.md", kind))
+    assert count == 1
+    text = re.sub(r"n(\d)\.example:11000", lambda found: f"127.0.0.1:{nodes[int(found[1]) % nodes_count].http_port}", text)
+    text = re.sub(rf"/etc/{kind}/([\w.-]+)", lambda found: files[found[1]], text)
+    return (nginx if kind == "nginx" else haproxy)(cluster, text)
