@@ -135,7 +135,7 @@ ROWS = {
     "Lease.ended after revoke": Row(1, 1, revoke_and_wait, a_lease),
     "Lock.acquire and release": Row(3, 3, lambda client: acquire_and_release(client.lock("a")), waiting_count=2),
     "Lock.release": Row(1, 1, Lock.release, a_held_lock),
-    "Lock.holder": Row(1, 0, Lock.holder, a_held_lock),
+    "Lock.holder": Row(2, 0, Lock.holder, a_held_lock),
     "Lock.put": Row(1, 1, lambda lock: lock.put("b", "1"), a_held_lock),
     "Lock.txn": Row(1, 1, lambda lock: lock.txn([Put("b", "1")]), a_held_lock),
     "LeaderElection.campaign and resign": Row(3, 3, lambda client: campaign_and_resign(client.elect("a")), waiting_count=2),
