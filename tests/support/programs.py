@@ -17,13 +17,13 @@ from tests.support.processes import PATIENCE_SECONDS, ProcessCluster
 
 
 class Program:
-    """`python -m WORDS` in the folder of the cluster, with its nodes in HRAFT_ENDPOINTS."""
+    """`python -m WORDS` in the folder of the cluster, with its nodes in HRAFT_ENDPOINTS, or the `url` of a proxy."""
 
-    def __init__(self, cluster: ProcessCluster, name: str, *words: str) -> None:
+    def __init__(self, cluster: ProcessCluster, name: str, *words: str, url: str = "") -> None:
         self.name = name
         self.log_path = cluster.folder / f"{name}.log"
         folder = str(cluster.folder)
-        variables = {"HRAFT_ENDPOINTS": ",".join(endpoints(cluster)), "HOME": folder, "CACHE_DIRECTORY": folder}
+        variables = {"HRAFT_ENDPOINTS": url or ",".join(endpoints(cluster)), "HOME": folder, "CACHE_DIRECTORY": folder}
         with self.log_path.open("wb") as log:
             self.process = subprocess.Popen(
                 [sys.executable, "-m", *words],
@@ -56,11 +56,11 @@ class Program:
 class WebServer(Program):
     """gunicorn or uvicorn, for the `app` in `source`. `command` can have `{port}`."""
 
-    def __init__(self, cluster: ProcessCluster, name: str, source: str, *command: str, workers_count: int) -> None:
+    def __init__(self, cluster: ProcessCluster, name: str, source: str, *command: str, workers_count: int, url: str = "") -> None:
         (cluster.folder / f"{name}.py").write_text(source)
         [self.port] = free_ports(1)
         words = [word.format(port=self.port) for word in command]
-        super().__init__(cluster, name, *words, "--workers", str(workers_count), f"{name}:app")
+        super().__init__(cluster, name, *words, "--workers", str(workers_count), f"{name}:app", url=url)
 
     def get(self, view: str):
         """Return the status, the body and the headers of a response; no status if the server does not listen."""
