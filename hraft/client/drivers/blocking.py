@@ -72,6 +72,12 @@ def run(call: Coroutine[Any, Any, T]) -> T:
     raise RuntimeError("a coroutine of the blocking client was suspended")
 
 
+def _gevent(module: str) -> Any:
+    """Return gevent if it has patched this module, and otherwise None."""
+    is_patched = getattr(sys.modules.get("gevent.monkey"), "is_module_patched", None)
+    return sys.modules.get("gevent") if is_patched and is_patched(module) else None
+
+
 def _start_thread(work: Callable[[], None], name: str) -> None:
     """Start a daemon thread in one step. Raises NoThread.
 
@@ -88,7 +94,8 @@ def _start_thread(work: Callable[[], None], name: str) -> None:
     if sys.is_finalizing():
         raise NoThread("the interpreter is ending")
     try:
-        _thread.start_new_thread(start, ())
+        # A greenlet goes on after a fork. `threading` has forgotten it then, and a Thread would end with a KeyError.
+        _thread.start_new_thread(work if _gevent("threading") else start, ())
     except RuntimeError as error:
         if "new thread" not in str(error):  # It is from a signal handler.
             raise
