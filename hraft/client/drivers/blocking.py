@@ -10,6 +10,7 @@ that it could find held, and a connection is only closed by the thread that uses
 from __future__ import annotations
 
 import _thread
+import atexit
 import codecs
 import http.client
 import os
@@ -54,8 +55,11 @@ from hraft.client.drivers.interface import (
     response_timeout,
 )
 from hraft.client.drivers.tls import TlsFiles
+from hraft.client.errors import ClientError
 
 _PIECE_BYTES = 64 * 1024
+#: How long the exit waits for clean-up that a signal handler has left to a greenlet.
+_CLEAN_UP_SECONDS = 5.0
 _NO_DELAY = nullcontext()
 
 T = TypeVar("T")
@@ -70,6 +74,32 @@ def run(call: Coroutine[Any, Any, T]) -> T:
         return result
     call.close()
     raise RuntimeError("a coroutine of the blocking client was suspended")
+
+
+def clean_up(call: Coroutine[Any, Any, None]) -> None:
+    """Run a coroutine that closes or releases something. Signal handlers and destructors do that where no other call works."""
+    gevent = _gevent("socket")
+    try:
+        if gevent and isinstance(gevent.getcurrent(), gevent.hub.Hub):  # It runs signal handlers, and cannot wait.
+            _cleaning.add(greenlet := gevent.spawn(run, call))
+            greenlet.rawlink(_cleaning.discard)
+        else:
+            run(call)
+    except Exception as error:
+        # In the last moments of the interpreter, libraries fail in any way. What is left expires.
+        if isinstance(error, ClientError) or not sys.is_finalizing():
+            raise
+        call.close()
+
+
+#: The greenlets of `clean_up` that have not ended.
+_cleaning: set[Any] = set()
+
+
+@atexit.register
+def _finish_cleaning() -> None:
+    for greenlet in _cleaning.copy():
+        greenlet.join(_CLEAN_UP_SECONDS)
 
 
 def _gevent(module: str) -> Any:
