@@ -41,3 +41,7 @@ def test_a_program_can_close_or_end_at_a_bad_moment(run, kind, case):
 
 def test_many_signals_in_one_thread_do_not_disturb_the_writes_of_others(run):
     run("threads signals_beside_writers 1000", "direct")
+
+
+def test_a_time_limit_at_the_grant_leaves_no_lock(run):
+    run("threads limits_at_the_grant 100", "direct")

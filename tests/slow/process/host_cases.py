@@ -184,11 +184,42 @@ def handler_gives_back_and_exits(what):
     time.sleep(60)
 
 
+class TimeLimit(Exception):
+    pass
+
+
+def limits_at_the_grant(limits_count):
+    """Each time limit comes earlier if the last one has met the block, and otherwise later. So they gather at the grant."""
+
+    def interrupt(*_):
+        raise TimeLimit
+
+    def hand_over(name, held, seconds):
+        until(lambda: other.count(f"{name}/") == 2)
+        signal.setitimer(signal.ITIMER_REAL, seconds)
+        held.release()
+
+    other, seconds = BlockingClient(), 0.003
+    signal.signal(signal.SIGALRM, interrupt)
+    for number in range(int(limits_count)):
+        name, factor = f"{KEY}/{number}", 1.1
+        (held := other.lock(name)).acquire()
+        thread = start(hand_over, name, held, seconds)
+        with suppress(TimeLimit), client.lock(name, ttl_seconds=8):
+            factor = 0.9
+            until(lambda: not signal.getitimer(signal.ITIMER_REAL)[0])
+            time.sleep(0.1)
+        seconds *= factor
+        thread.join()
+    deadline = time.monotonic() + 25
+    while left_count := other.count(f"{KEY}/"):
+        assert time.monotonic() < deadline, f"{left_count} locks without an owner are still renewed"
+        time.sleep(0.1)
+    say()
+
+
 def signals_beside_writers(signals_count):
     """Each exception of a handler reaches the main thread as it is, and each write of the others is done once."""
-
-    class TimeLimit(Exception):
-        pass
 
     def interrupt(*_):
         raised.append(True)
