@@ -40,7 +40,8 @@ class Lease:
     """A lease. `async with lease:` renews it in the background, and revokes it at the end."""
 
     def __init__(self, client: Calls, lease: int, ttl_seconds: float, granted_at: float, scope: Scope | None = None) -> None:
-        self._client = client
+        #: The id is only valid in this cluster, even if a test moves the client to another one.
+        self._client = client._scoped(client._scope)
         #: It ends when the lease is lost or revoked, or when the client is closed.
         self._scope = scope or client._scope.child()
         self._driver = self._scope.driver
