@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
+from hraft.client import isolation
 from hraft.client.client import Client, ClientOptions
 from hraft.client.drivers.asyncio import AsyncioDriver
-from hraft.client.drivers.tls import TlsFiles
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -33,4 +33,4 @@ class AsyncioClient(Client):
         key: str | None = None,
         **options: Unpack[ClientOptions],
     ) -> None:
-        super().__init__(AsyncioDriver(TlsFiles(cacert, cert, key)), endpoints, **options)
+        super().__init__(AsyncioDriver(isolation.tls_files(endpoints, cacert, cert, key)), endpoints, **options)

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 from treq.client import HTTPClient
 from twisted.web.iweb import IAgent
 
+from hraft.client import isolation
 from hraft.client.client import Client, ClientOptions
-from hraft.client.drivers.tls import TlsFiles
 from hraft.client.drivers.twisted import TwistedDriver, pooled_http_client
 from hraft.old_names import old_arguments
 
@@ -43,7 +43,7 @@ class TwistedClient(Client):
             from twisted.internet import reactor
         pool = None
         if http_client is None:
-            http_client, pool = pooled_http_client(reactor, TlsFiles(cacert, cert, key))
+            http_client, pool = pooled_http_client(reactor, isolation.tls_files(endpoints, cacert, cert, key))
         elif IAgent.providedBy(http_client):
             http_client = HTTPClient(http_client)
         super().__init__(TwistedDriver(reactor, http_client, pool), endpoints, **options)

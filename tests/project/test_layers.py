@@ -55,7 +55,7 @@ MAY_IMPORT: dict[str, tuple[str, ...]] = {
     ),
     # Only the public names, so that each adapter is also an example for one outside of hraft.
     "contrib": ("__init__",),
-    "testing": ("old_names", "simulation", "server.node_process"),
+    "testing": ("client.isolation", "old_names", "simulation", "server.node_process"),
 }
 #: The parts of the largest layers, from the bottom up. Those in one row do not import each other.
 PARTS = {
@@ -68,6 +68,7 @@ PARTS = {
         "watch",
         "calls",
         "recipes mirrors",
+        "isolation",
         "client",
         "asyncio_client blocking_client twisted_client",
     ),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import ssl
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 
 from hraft.client.drivers.forks import delaying_forks
@@ -24,10 +24,13 @@ class TlsFiles:
     certificate. The defaults come from HRAFT_CACERT, HRAFT_CERT and HRAFT_KEY.
     """
 
-    def __init__(self, cacert: str | None, cert: str | None, key: str | None) -> None:
-        self.cacert = cacert or os.environ.get("HRAFT_CACERT") or None
-        self.cert = cert or os.environ.get("HRAFT_CERT") or None
-        self.key = key or os.environ.get("HRAFT_KEY") or None
+    def __init__(
+        self, cacert: str | None, cert: str | None, key: str | None, environment: Mapping[str, str] | None = None
+    ) -> None:
+        variables = os.environ if environment is None else environment
+        self.cacert = cacert or variables.get("HRAFT_CACERT") or None
+        self.cert = cert or variables.get("HRAFT_CERT") or None
+        self.key = key or variables.get("HRAFT_KEY") or None
         if (self.cert is None) != (self.key is None):
             raise CertificateUnusable("cert and key are used together: pass both, or neither")
         self._loaded: tuple[object, ssl.SSLContext] | None = None
