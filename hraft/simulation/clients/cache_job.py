@@ -46,6 +46,12 @@ async def cache(program: Program, random: Random) -> None:
                 position = _shown(program, mirror, position)
                 await asyncio.sleep(1)
             world.marks["a mirror has caught up from its cache"] += began_with_cache and mirror._has_read
+            if random.random() < 0.3:
+                mirror.close()
+                position, age_seconds = _shown(program, mirror, position), mirror.age_seconds
+                await asyncio.sleep(1)
+                if _shown(program, mirror, position) != position or mirror.age_seconds < age_seconds + 0.999:
+                    raise Violation("a closed mirror keeps its content, and ages", f"{program.name} sees {mirror}")
 
 
 def _shown(program: Program, mirror: Follower, position: int) -> int:

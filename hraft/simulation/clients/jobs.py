@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from random import Random
 
 from hraft.client.errors import (
+    BadResponse,
     Compacted,
     ConditionFailed,
     Forbidden,
@@ -184,6 +185,9 @@ async def mirror(program: Program, random: Random) -> None:
 
     def look(position: int = 0) -> None:
         copy.position = world.truth.shown(_MIRROR_RULE, program.name, copied.values(), max(copy.position, position))
+        names = list(copied)
+        if (list(copied.keys()), len(copied), list(copied.items())) != (names, len(names), [(n, copied[n]) for n in names]):
+            raise Violation(_MIRROR_RULE, f"{program.name}: the views of {copied} differ")
 
     position, undone_at_seconds = world.history.position, world.history.undone_at_seconds
     with cancelled_after(program, random.choice((None, None, 0.01, 10.0))):
@@ -212,8 +216,11 @@ class _Settings:
 async def settings(program: Program, random: Random) -> None:
     """Keep the counters in a model for a while."""
     world, position = program.world, program.world.history.position
-    async with program.client.mirror(DATA, model=_Settings) as mirrored:
+    async with program.client.mirror(DATA, model=_Settings, start_timeout_seconds=20) as mirrored:
         for _ in range(random.randint(1, 20)):
+            if random.random() < 0.1:
+                position = world.history.position
+                await mirrored.sync()
             shown = {COUNTERS + name.encode(): b"%d" % number for name, number in mirrored.value.counter.items()}
             states = (state.records.items() for state in world.history.states[position:])
             if not any(shown == {key: record.value for key, record in state if key.startswith(COUNTERS)} for state in states):
@@ -221,13 +228,25 @@ async def settings(program: Program, random: Random) -> None:
             await asyncio.sleep(1)
 
 
+async def _ask_one_node(program: Program, endpoint: str) -> None:
+    client, world = program.client, program.world
+    await client.status(endpoint)
+    members = {member.node_id for member in (await client.cluster(endpoint)).members}
+    response = await client.ask("GET", "/v1/kv", [("prefix", DATA), ("count_only", None)], endpoint=endpoint)
+    if not members <= set(world.nodes) or response.url != f"http://{endpoint}":
+        raise Violation("a call for one node goes to that node", f"{program.name} asks {endpoint}: {members}, {response.url}")
+
+
 async def operate(program: Program, random: Random) -> None:
     """Do what operators do."""
     client = program.client
     await random.choice((client.cluster, client.status, client.leases, lambda: client.snapshot(len)))()
+    if random.random() < 0.3:
+        with suppress(Refused, BadResponse):  # Such a call is not repeated, so it has the error of that node or its proxy.
+            await _ask_one_node(program, random.choice(program.endpoints))
     if random.random() < 0.1:
         try:
-            await client.transfer_leadership()
+            await client.transfer_leadership(random.choice((None, random.choice(list(program.world.nodes)))))
         except Refused:
             return
         program.world.marks["a program has transferred the leadership"] += 1

@@ -30,6 +30,8 @@ NAMES = (
     "a leader was observed",
     "a job was done already",
     "a job has ended while the store was full",
+    "a broken lock has refused a write",
+    "a wait has ended with its client",
     # Copies.
     "a watch went on after a fault",
     "a restore has undone writes",

@@ -42,6 +42,10 @@ JOB_KINDS = (
     "cache",
     "observe",
     "operate",
+    "ranges",
+    "operations",
+    "break_locks",
+    "close",
 )
 #: Jobs that a world always has with these faults, because they would meet too rarely by chance.
 _JOB_FOR_FAULT = {"full_store": "once", "forget": "flood", "restore": "mirror"}
@@ -101,7 +105,7 @@ def draw_plan(seed: int) -> Plan:
                 node = None if chance.random() < 0.4 else chance.randrange(nodes_count)
                 faults.append(Fault(round(at_seconds, 1), kind, round(seconds, 1), node, program))
                 at_seconds += chance.uniform(0, 1.5)
-    kinds = ["count", *chance.sample(JOB_KINDS, chance.randint(2, 5))]
+    kinds = ["count", *chance.sample(JOB_KINDS, chance.randint(3, 6))]
     kinds += [_JOB_FOR_FAULT[fault.kind] for fault in faults if fault.kind in _JOB_FOR_FAULT]
     kinds += ["elect"] if "observe" in kinds else []
     jobs = [Job(program, kind) for kind in dict.fromkeys(kinds) for program in range(PROGRAMS_COUNT)]

@@ -39,9 +39,10 @@ class Program:
         self.loop = EventLoop(world.clock, world.report_error)
         self._driver = _Driver(world, self.loop, name)
         self.progress = Progress(world, name, Calm(world, name, hosts, self._driver.waits_in_vain))
+        self.endpoints = [f"{host}:11000" for host in hosts]
         self.client = SimulatedClient(
             self._driver,
-            [f"{host}:11000" for host in hosts],
+            self.endpoints,
             deadline_seconds=self._deadline_seconds,
             idempotent=self._is_idempotent,
             credentials=Credentials.of_token(name),
@@ -53,6 +54,13 @@ class Program:
         self._together, batches._together = batches._together, self._counted_together  # type: ignore[method-assign,assignment]
         sessions = "" if self._is_idempotent else ", no session"
         world.tell(f"{name} has {', '.join(hosts)}: deadline {self._deadline_seconds} s, ttl {self.ttl_seconds} s{sessions}")
+
+    def new_client(self, has_session: bool) -> SimulatedClient:
+        """Return another client in this program. The progress of its calls is not judged."""
+        driver, credentials = _Driver(self.world, self.loop, self.name), Credentials.of_token(self.name)
+        client = SimulatedClient(driver, self.endpoints, timeout_seconds=4, idempotent=has_session, credentials=credentials)
+        client._caller.log.is_enabled = False
+        return client
 
     @property
     def now_seconds(self) -> float:

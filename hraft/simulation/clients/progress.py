@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from hraft.client.errors import Unavailable
 from hraft.simulation.clients.calm import Calm
+from hraft.simulation.clients.plan import FAULT_KINDS
 from hraft.simulation.clients.world import ClientWorld
 from hraft.simulation.machine.trace import Violation
 
@@ -95,6 +96,11 @@ class Progress:
             or calm.plain.longest_seconds(since_seconds, now) > CATCH_UP_SECONDS
         ):
             self._broken("a waiter gets a free lock in a calm", f"{waiter.what} is free since {since_seconds:.3f}")
+
+    def is_prompt_since(self, begin_seconds: float) -> bool:
+        """Return whether all time since then was one calm, with no fault that delays or refuses a request."""
+        self._calm.observe()
+        return self._calm.prompt.is_unbroken_since(begin_seconds) and not self._world.active.has_any(*FAULT_KINDS)
 
     def lagging(self) -> list[Copy]:
         """Return the copies that do not show the present state."""

@@ -29,12 +29,30 @@ async def lease(program: Program, random: Random) -> None:
     """Keep a key alive for a while."""
     client, began_at_seconds = program.client, program.now_seconds
     with cancelled_after(program, random.choice(_PATIENCES_SECONDS)):
+        if random.random() < 0.4:
+            return await _lease_without_block(program, random)
         async with await client.lease(program.ttl_seconds) as held:
             program.hold(held, began_at_seconds)
             with program.write() as write:
                 await client.put(VALUES + program.name.encode(), str(write.number), lease=held.id)
             await client.lease_times(held.id)
             await asyncio.sleep(random.uniform(0, 20))
+
+
+async def _lease_without_block(program: Program, random: Random) -> None:
+    began_at_seconds = program.now_seconds
+    held = (await program.client.lease(program.ttl_seconds)).start_keepalive()
+    try:
+        program.hold(held, began_at_seconds)
+        await asyncio.sleep(random.uniform(0, 10))
+        renewed_at_seconds = program.now_seconds
+        await held.renew()
+        if not -1e-6 < held.ttl_seconds - held.remaining_seconds < program.now_seconds - renewed_at_seconds + 1e-6:
+            raise Violation("a holder knows its state", f"{program.name} has {held.remaining_seconds} s after a renewal")
+    finally:
+        await held.revoke()
+    if held.is_held:
+        raise Violation("a holder knows its state", f"{program.name} holds the lease {held.id} after revoking it")
 
 
 async def lock(
@@ -120,6 +138,7 @@ async def observe(program: Program, random: Random) -> None:
         truth.observed(program.name, leader.fence.revision, leader.value)
     with cancelled_after(program, random.choice((None, 5.0))):
         async with election.observe() as leaders:
+            program.loop.call_later(random.choice((3, 15, 40)), lambda: leaders.close())
             async for leader in leaders:
                 if leader is not None:
                     truth.observed(program.name, leader.fence.revision, leader.value)
@@ -166,6 +185,10 @@ async def _run_job(program: Program, random: Random, period: int) -> None:
                 if held.is_held and is_marked():
                     broken("a job that is marked does not run again")
                 await asyncio.sleep(random.uniform(0, 6))
+                if random.random() < 0.3:
+                    with program.write() as write:
+                        write.holds = _is_holder(program, _queue(f"{name}/once"), run.fence, 1, began_at_seconds)
+                        await run.put(GUARDED + b"job", str(write.number))
                 if random.random() < 0.1:
                     raise _JobFailed
                 world.tell(f"{program.name}: the job of period {period} has succeeded")

@@ -9,7 +9,7 @@ from contextlib import ExitStack, closing
 from dataclasses import replace
 from random import Random
 
-from hraft.simulation.clients import cache_job, jobs, recipe_jobs
+from hraft.simulation.clients import cache_job, jobs, option_jobs, recipe_jobs
 from hraft.simulation.clients.faults import Faults
 from hraft.simulation.clients.plan import JOBS_SECONDS, Plan
 from hraft.simulation.clients.program import Program
@@ -35,6 +35,10 @@ _JOBS: dict[str, Callable[[Program, Random], Awaitable[None]]] = {
     "elect": recipe_jobs.elect,
     "observe": recipe_jobs.observe,
     "once": recipe_jobs.once,
+    "ranges": option_jobs.ranges,
+    "operations": option_jobs.operations,
+    "break_locks": option_jobs.break_locks,
+    "close": option_jobs.close,
 }
 _OBSERVATION_INTERVAL_SECONDS = 0.2
 #: A world goes on while a copy lags, a call waits or a free lock is not taken, for long enough to judge them.

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from hraft.client.errors import LockLost, Refused, Unavailable
+from hraft.client.errors import Closed, LockLost, Refused, Unavailable
 from hraft.client.mirrors import cache_format
 from hraft.client.recipes.leases import Lease
 from hraft.client.results import Change, KeyValue
@@ -76,7 +76,7 @@ class Truth:
         """Judge how the block with the call of a write ends."""
         try:
             yield
-        except (Refused, Unavailable, LockLost) as error:
+        except (Refused, Unavailable, LockLost, Closed) as error:
             write.is_done = False
             self._check_write(write, repr(error))
             raise
