@@ -10,7 +10,7 @@ from tests.support.interruptions import EVENTS, RECIPES, Surroundings, judge_lin
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("event", EVENTS)
 @pytest.mark.parametrize("recipe", RECIPES)
-def test_each_line(cluster, monkeypatch, may_block, record_property, recipe, event):
+def test_each_line(cluster, monkeypatch, record_property, recipe, event):
     with closing(Surroundings(cluster, monkeypatch)) as surroundings:
         runs_count = judge_lines(surroundings, recipe, event)
     record_property("runs_count", runs_count)

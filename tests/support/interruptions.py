@@ -15,6 +15,7 @@ import time
 import traceback
 import warnings
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from itertools import count
 from types import coroutine
@@ -165,7 +166,10 @@ class BlockingProgram:
             assert change is None or revision == change.revision
 
     def mirror(self):
-        with self._client.mirror("a", on_change=id, cache=self._surroundings.folder / "cache") as mirror:
+        mirror = self._client.mirror("a", on_change=id, cache=self._surroundings.folder / "cache")
+        self._unreleased.append(mirror.close)  # Until its block has begun, it is a mirror without a block.
+        with mirror:
+            self._unreleased.clear()
             revision = self._surroundings.ask("PUT", "/v1/kv/a", 1)["revision"]
             mirror.sync()
             assert revision == mirror[""].mod_revision
@@ -251,17 +255,27 @@ def judge_lines(surroundings, recipe, event, stride=1):
                 while recipe != "write" and event != "close":
                     yield program
 
-    with closing(programs()) as each, warnings.catch_warnings():
-        # Python warns if an exception arrives between the creation of a coroutine and its first step.
+    def run_all():
+        with closing(programs()) as each:
+            _run_blocking(next(each), recipe, event, 0)  # The first run also imports modules.
+            lines_count = _run_blocking(next(each), recipe, event, 0)
+            numbers = range(lines_count, 0, -stride * (1 if event in ("interrupt", "close") else 20))[::-1]
+            for number in (*numbers, 0):
+                _run_blocking(next(each), recipe, event, number)
+                gc.collect(0)
+        return len(numbers)
+
+    # Python warns of a coroutine that was interrupted before its first step, whenever that is collected. And an exception of a
+    # trace function can stay in the state of its thread. Neither may reach a later test.
+    with warnings.catch_warnings():
         warnings.filterwarnings("ignore", "coroutine .* was never awaited")
-        _run_blocking(next(each), recipe, event, 0)  # The first run also imports modules.
-        lines_count = _run_blocking(next(each), recipe, event, 0)
-        numbers = range(lines_count, 0, -stride * (1 if event in ("interrupt", "close") else 20))[::-1]
-        for number in (*numbers, 0):
-            _run_blocking(next(each), recipe, event, number)
-        if event == "interrupt":
+        gc.disable()
+        try:
+            with ThreadPoolExecutor(1) as thread:
+                return thread.submit(run_all).result()
+        finally:
             gc.collect()
-    return len(numbers)
+            gc.enable()
 
 
 # --- asynchronous programs --------------------------------------------------------------------------

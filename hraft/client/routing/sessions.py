@@ -83,22 +83,9 @@ class Sessions:
         try:
             while expired_count < _NEW_SESSIONS_COUNT:
                 session = self._session
-                serial = next(session.serials)
-                try:
-                    if serial > session.last_admitted and not await self._wait_for_room(session, serial, deadline, scope):
-                        continue
-                    if session.client_id is None:
-                        await self._open(session, deadline, scope)
-                    if not has_same_ids(began_in, session.cluster) and has_ids(request):
-                        raise LeaseNotFound("another cluster has replaced the one with this lease or revision", WRONG_CLUSTER)
-                    key = (IDEMPOTENCY_KEY, f"{session.client_id}/{serial}")
-                    keyed = replace(request, headers=(*request.headers, key), is_repeatable=True, cluster=session.cluster)
-                    response = await self._caller.call(keyed, deadline, scope=scope)
-                    # Another wrong login would count against the client.
-                    if response.had_unknown_outcome and response.status != 401 and not _has_expired(response):
-                        response = await self._settled(keyed, key, response, deadline, scope)
-                finally:
-                    session.finish(serial)
+                response = await self._write_in(session, request, began_in, deadline, scope)
+                if response is None:
+                    continue
                 if not _has_expired(response):
                     return response
                 expired_count += 1
@@ -116,6 +103,28 @@ class Sessions:
             if self._caller.driver.is_blocking or isinstance(error, KeyboardInterrupt):
                 self._give_up(session)
             raise
+
+    async def _write_in(
+        self, session: _Session, request: Request, began_in: str | None, deadline: float, scope: Scope
+    ) -> Response | None:
+        """Send a write with the next serial. Return None if the session was given up before its turn."""
+        serial = next(session.serials)
+        try:
+            if serial > session.last_admitted and not await self._wait_for_room(session, serial, deadline, scope):
+                return None
+            if session.client_id is None:
+                await self._open(session, deadline, scope)
+            if not has_same_ids(began_in, session.cluster) and has_ids(request):
+                raise LeaseNotFound("another cluster has replaced the one with this lease or revision", WRONG_CLUSTER)
+            key = (IDEMPOTENCY_KEY, f"{session.client_id}/{serial}")
+            keyed = replace(request, headers=(*request.headers, key), is_repeatable=True, cluster=session.cluster)
+            response = await self._caller.call(keyed, deadline, scope=scope)
+            # Another wrong login would count against the client.
+            if response.had_unknown_outcome and response.status != 401 and not _has_expired(response):
+                response = await self._settled(keyed, key, response, deadline, scope)
+        finally:
+            session.finish(serial)
+        return response
 
     async def _settled(self, keyed: Request, key: tuple[str, str], refusal: Response, deadline: float, scope: Scope) -> Response:
         """Try to learn the outcome of a write whose retry was refused before it reached the session.

@@ -27,7 +27,7 @@ def surroundings(cluster, monkeypatch):
         yield made
 
 
-def test_some_lines_of_a_blocking_program(surroundings, recipe, may_block):
+def test_some_lines_of_a_blocking_program(surroundings, recipe):
     for event in ("interrupt", "close"):
         assert judge_lines(surroundings, recipe, event, stride=151)
 
