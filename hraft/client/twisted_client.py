@@ -46,6 +46,8 @@ class TwistedClient(Client):
             http_client, pool = pooled_http_client(reactor, isolation.tls_files(endpoints, cacert, cert, key))
         elif IAgent.providedBy(http_client):
             http_client = HTTPClient(http_client)
-        super().__init__(TwistedDriver(reactor, http_client, pool), endpoints, **options)
+        driver = TwistedDriver(reactor, http_client, pool)
+        super().__init__(driver, endpoints, **options)
         if pool is None:  # A stub in a test knows no batches, and its clock may never advance.
+            driver.may_have_stub = True
             self._caller.batches.alone_count = float("inf")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 
 from pytest_twisted import ensureDeferred
+from treq.client import HTTPClient
 from treq.testing import StubTreq
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
@@ -15,6 +16,7 @@ from twisted.web.server import Request
 
 from hraft import TwistedClient
 from hraft.client.errors import Closed, OutcomeUnknown
+from tests.support.fake_cluster import FakeCluster, RequestBody
 
 #: Larger than the unread data for which a response is paused.
 LARGE = "x" * 3_000_000
@@ -80,3 +82,14 @@ async def test_closed_during_calls() -> None:
                 raise AssertionError(f"{kind.__name__} was not raised")
         for connection in accepted:
             connection.close()
+
+
+def test_a_program_with_a_stub_needs_no_clock_that_advances():
+    cluster, opened, changes = FakeCluster(1), Deferred(), []
+    client = TwistedClient(cluster.endpoints, Clock(), http_client=HTTPClient(cluster, data_to_body_producer=RequestBody))
+    Deferred.fromCoroutine(client.mirror("a", on_change=changes.append).__aenter__())
+    cluster.faults.append(lambda received: opened.addCallback(lambda _: cluster.answer(received)))
+    writes = [Deferred.fromCoroutine(client.increment("a")) for _ in range(200)]
+    opened.callback(None)
+    assert list(range(1, 201)) == sorted(write.result for write in writes)
+    assert 200 == len(changes)

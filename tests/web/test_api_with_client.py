@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Coroutine
-from random import Random
 from typing import Any, TypeVar
 
 from msgspec.structs import replace
@@ -13,8 +12,8 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 from twisted.web.resource import Resource
 
+from hraft import TwistedClient
 from hraft.client.client import Client
-from hraft.client.drivers.twisted import TwistedDriver
 from hraft.client.errors import ConditionFailed, LeaseNotFound, Refused
 from hraft.client.transactions import Compare, Delete, Get, Increment, Put
 from hraft.kv import commands
@@ -40,10 +39,9 @@ class ClientAndWebTests(SynchronousTestCase):
         self.client = self.new_client()
 
     def new_client(self, **options: Any) -> Client:
-        driver = TwistedDriver(
-            self.served.clock, HTTPClient(self.agent, data_to_body_producer=RequestBody), chance=Random(1).random
+        return TwistedClient(
+            URL, self.served.clock, http_client=HTTPClient(self.agent, data_to_body_producer=RequestBody), **options
         )
-        return Client(driver, URL, **options)
 
     def done(self, call: Coroutine[Any, Any, T]) -> T:
         under_way = Deferred.fromCoroutine(call)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
 from weakref import WeakSet
@@ -124,17 +125,35 @@ class TwistedDriver:
         self._pool = pool
         self._tasks: dict[Deferred[None], Task] = {}
         self._scheduled: dict[Task, IDelayedCall] = {}
+        #: Whether the requests may go to a stub in a test of the program, whose clock may never advance.
+        self.may_have_stub = False
+        self._due: deque[Any] = deque()
         self._streams: WeakSet[_ResponseStream] = WeakSet()
         # The clock of a reactor is the wall clock, unless the program has changed that.
         self.seconds = seconds
         self.random = chance or random.Random().random
 
     def latch(self) -> _Latch:
-        return _Latch(self._reactor)
+        return _Latch(self._reactor, self._run_without_reactor)
 
     def start(self, task: BackgroundTask, delay_seconds: float = 0.0) -> None:
         started = Task(task)
         self._scheduled[started] = self._reactor.callLater(delay_seconds, self._begin, started)
+        if not delay_seconds:
+            self._run_without_reactor(self._scheduled[started])
+
+    def _run_without_reactor(self, timer: IDelayedCall) -> None:
+        """With a stub, make a call that is due now. Those that it causes follow after it, so that the stack does not grow."""
+        if self.may_have_stub and not getattr(self._reactor, "running", False):
+            self._due.append(timer)
+            if len(self._due) > 1:
+                return
+            while self._due:
+                if (due := self._due[0]).active():
+                    function, arguments = due.func, due.args
+                    due.cancel()
+                    function(*arguments)
+                self._due.popleft()
 
     def _begin(self, task: Task) -> None:
         if (timer := self._scheduled.pop(task)).active():
@@ -414,8 +433,9 @@ async def with_timeout(clock: IReactorTime, seconds: float, awaited: Deferred[An
 class _Latch:
     """See `hraft.client.drivers.interface.Latch`."""
 
-    def __init__(self, clock: IReactorTime) -> None:
+    def __init__(self, clock: IReactorTime, on_due: Callable[[IDelayedCall], None]) -> None:
         self._clock = clock
+        self._on_due = on_due
         self._is_set = False
         self._timers: dict[Deferred[None], IDelayedCall] = {}
 
@@ -424,10 +444,11 @@ class _Latch:
 
     def set(self) -> None:
         self._is_set = True
-        for woken, timer in self._timers.items():
+        for woken, timer in self._timers.copy().items():
             if timer.active():
                 timer.cancel()
                 self._timers[woken] = self._clock.callLater(0, woken.callback, None)
+                self._on_due(self._timers[woken])
 
     async def wait(self, timeout_seconds: float) -> None:
         if self._is_set:

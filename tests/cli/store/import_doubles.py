@@ -3,6 +3,7 @@
 import json
 
 from hraft.client.calls import Calls
+from hraft.client.routing.scope import Scope
 from hraft.client.wire.messages import Response
 from tests.cli.cli_doubles import run
 from tests.support.users_doubles import EVERYBODY, GuardedSite
@@ -12,6 +13,7 @@ class Node(Calls):
     """A client of one node. `before` has what happens before the request with a number: an exception, or a function."""
 
     def __init__(self, who="admin"):
+        self.scope = Scope(None, None)
         super().__init__(self, None)
         self.site = GuardedSite()
         self.who = who
@@ -19,9 +21,9 @@ class Node(Calls):
         self.before = {}
 
     def deadline(self, seconds):
-        return None
+        return 0
 
-    async def call(self, request, deadline=None, is_patient=False):
+    async def call(self, request, deadline=None, scope=None):
         self.requests.append(request)
         event = self.before.get(len(self.requests), lambda: None)
         if isinstance(event, BaseException):
