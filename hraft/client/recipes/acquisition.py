@@ -54,7 +54,7 @@ class Acquisition:
         #: None until the lease is granted, and until it is this client's turn.
         self.lease: Lease | None = None
         self.fence: Fence | None = None
-        self._may_wait_for_etcd = False
+        self._may_wait_for_etcd = self._is_released = False
 
     @property
     def is_held(self) -> bool:
@@ -115,6 +115,7 @@ class Acquisition:
 
     async def release(self) -> None:
         """End the wait, or give the lock back."""
+        self._is_released = True
         if self.lease is None:
             self.scope.end(ABANDONED)
         else:
@@ -122,7 +123,7 @@ class Acquisition:
 
     async def confirm(self) -> bool:
         """Return False if the lock was lost. It may have been taken away since the last renewal."""
-        if self.lease is None or self.scope.reason is RELEASED or (self.is_held and await self.lease._has_key()):
+        if self.lease is None or self._is_released or (self.is_held and await self.lease._has_key()):
             return not isinstance(self.scope.reason, LeaseLost)
         self.lease._lose()
         return False

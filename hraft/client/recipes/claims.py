@@ -16,11 +16,15 @@ class User:
         self.name = object()
         #: The name of the user whose task has started this one, as `asyncio.wait_for` does.
         self.creator = creator
-        #: The lock that has just refused this user.
-        self.refused_by: object = None
+        #: The acquisition or the block because of which this user was just refused.
+        self.refused_for: Scope | None = None
 
     def works_for(self, other: User | None) -> bool:
         return other is not None and other.name in (self.name, self.creator)
+
+    def delegate(self) -> None:
+        """Let the calling thread work for this user, as a task does that the user has started."""
+        _user.set(self)
 
     @staticmethod
     def present() -> User:

@@ -179,6 +179,8 @@ class Lock:
         try:
             await self._claim(acquisition)
             fence, lease = await acquisition.acquire()
+            if scope.driver.is_blocking:  # A callback may acquire the lock again for its block.
+                lease.on_lost(User.present().delegate)
             lost = "lost the lock %s: its lease has ended, or its key was deleted"
             lease.on_lost(partial(scope.log.write, "warning", lost, terms.name))
             for callback in tuple(self._callbacks):
@@ -197,26 +199,39 @@ class Lock:
                 await earlier.release()
             if self._acquisitions.take(acquisition.scope, user):
                 self._acquisition = acquisition
-                if user.refused_by is self:
-                    user.refused_by = None
                 return
-        if self._acquisitions.first[1] is not user:
-            user.refused_by = self
+        user.refused_for = self._claimed[0]
         raise self._in_use()
+
+    @property
+    def _claimed(self) -> tuple[Scope | None, User | None]:
+        block = self._blocks.first
+        return self._acquisitions.first if block[0] is None else block
+
+    def _has_refused(self, user: User) -> bool:
+        """Return whether a release comes from a user that has not got this object. The next holder may have it by then."""
+        scope, holder = self._claimed
+        if scope is None or holder is user:
+            return False
+        if user.refused_for is scope:
+            user.refused_for = None
+            return True
+        return getattr(sys.exc_info()[1], "refusing_lock_id", None) == id(self)
 
     def _in_use(self) -> RuntimeError:
         acquisition, name = self._acquisition, self._display_name
         is_awaited = acquisition is not None and acquisition.fence is None
         problem = f"another call already waits for the lock {name}" if is_awaited else f"the lock {name} is already held"
-        return RuntimeError(f"{problem} with this object: create one with client.lock() for each task or thread")
+        error = RuntimeError(f"{problem} with this object: create one with client.lock() for each task or thread")
+        vars(error)["refusing_lock_id"] = id(self)
+        return error
 
     async def release(self) -> None:
         """Release the lock, if it is held. If the cluster does not respond in time, the client goes on in the background.
 
         Any thread or task can do that, except one whose `acquire` was just refused because another one uses this object.
         """
-        if (user := User.present()).refused_by is self:
-            user.refused_by = None
+        if self._has_refused(User.present()):
             text = "the lock %s is not released, because another task or thread uses its object"
             self._client._scope.log.write("warning", text, self._display_name)
         else:
@@ -237,10 +252,16 @@ class Lock:
     # --- blocks ----------------------------------------------------------------------------------
 
     async def __aenter__(self) -> Fence:
-        return await self._enter(self._new_scope())
+        return await self._enter(self._new_block())
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         await self._leave(has_failed=kind is not None)
+
+    def _new_block(self) -> Scope:
+        block, in_block = self._blocks.first
+        if block is not None and self._acquisition is None and in_block is User.present():
+            block.end(ABANDONED)  # The program has called `release` in place of `__exit__`.
+        return self._new_scope()
 
     async def _enter(self, block: Scope) -> Fence:
         return await self._begin_block(block, lambda: self._acquire(block.child()))

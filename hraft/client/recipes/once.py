@@ -71,7 +71,7 @@ class JobRun:
         return await self._lock.put(key, value)
 
     async def __aenter__(self) -> bool:
-        return await self._enter(self._lock._new_scope())
+        return await self._enter(self._lock._new_block())
 
     async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         await self._finish(has_succeeded=kind is None)

@@ -68,7 +68,7 @@ def error_from(response: Response, key: bytes | None = None) -> Refused | BadRes
         reason = f"{problem.get('detail')} ({code})" if code else f"status {response.status}"
         return OutcomeUnknown(f"the outcome of the write is unknown, because only its retry was refused: {reason}")
     if not isinstance(code, str):
-        text = response.body[:200].decode("utf-8", "replace").strip()
+        text = " ".join(response.body[:200].decode("utf-8", "replace").split())
         return BadResponse(f"{response.url} is not the HTTP API of hraft: status {response.status}: {text}")
     detail = str(problem.get("detail", code))
     refused = BY_CODE.get(code, Refused)(detail, code, response.status, problem)

@@ -13,6 +13,7 @@ from hraft.cli.store.etcd_source import driver_for, url_of
 from hraft.client.calls import Calls
 from hraft.client.drivers.interface import INCOMPLETE, ResponseLost
 from hraft.client.errors import Unavailable
+from hraft.client.routing.scope import Scope
 from hraft.client.wire.messages import Response
 from hraft.errors import BadAddress
 from hraft.kv.commands import Delete, GrantLease, Set, SetMany, encode_command
@@ -79,6 +80,7 @@ class Node(Calls):
     """A client of one node, whose requests take a second each. `before` is called with each of them."""
 
     def __init__(self, who="admin"):
+        self.scope = Scope(None, None)
         super().__init__(self, None)
         self.site, self.who, self.driver = GuardedSite(), who, self
         self.store = self.site.node.state_machine
@@ -89,9 +91,9 @@ class Node(Calls):
         return self.now
 
     def deadline(self, seconds):
-        return None
+        return 0
 
-    async def call(self, request, deadline=None):
+    async def call(self, request, deadline=None, scope=None):
         self.now += 1
         self.before(request)
         client = self.site.begin(request.method, f"{request.path}?{request.query}", request.body, self.who)

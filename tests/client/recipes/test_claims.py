@@ -64,3 +64,38 @@ class SharingTests(ClientTestCase):
 
         self.done(self.block(again))
         self.assertEqual(0, self.cluster.store.leases_count)
+
+    def test_a_refusal_from_an_inner_task_releases_nothing(self):
+        async def second():
+            try:
+                await self.begin(self.lock.acquire())
+            finally:
+                await self.lock.release()
+
+        self.done(self.lock.acquire())
+        self.fails(RuntimeError, second())
+        self.assertTrue(self.lock.is_held)
+
+    def test_a_refusal_does_not_prevent_the_release_of_a_later_acquisition(self):
+        async def worker():
+            with self.assertRaises(RuntimeError):
+                await self.lock.acquire()
+            self.done(self.lock.release())
+            self.done(self.lock.acquire())
+            await self.lock.release()
+
+        self.done(self.lock.acquire())
+        self.done(worker())
+        self.assertEqual(0, self.cluster.store.leases_count)
+
+    def test_release_can_take_the_place_of_the_end_of_a_block(self):
+        async def twice():
+            for _ in range(2):
+                await self.lock.__aenter__()
+                await self.lock.release()
+
+        self.done(twice())
+        self.assertEqual(0, self.cluster.store.leases_count)
+
+    def test_a_block_whose_lease_the_program_has_revoked_has_lost_its_lock(self):
+        self.fails(LockLost, self.block(lambda: self.lock.lease.revoke()))

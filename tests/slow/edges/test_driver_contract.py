@@ -11,7 +11,7 @@ import pytest
 import pytest_twisted
 from twisted.internet.defer import maybeDeferred
 
-from hraft import AsyncioClient, BlockingClient, Closed, TwistedClient
+from hraft import AsyncioClient, BlockingClient, Closed, LockLost, TwistedClient
 from hraft.client.drivers.blocking import run
 from tests.support.processes import PATIENCE_SECONDS, wait_until
 
@@ -144,9 +144,24 @@ def test_a_holder_is_told_although_the_program_has_cancelled_all_tasks(hraft_nod
 def test_only_a_lock_that_was_entered_needs_an_owner(hraft_node, may_block):
     with BlockingClient() as client:
         client.lock("acquired", ttl_seconds=3600).acquire()
+        client.lock("by hand", ttl_seconds=3600).__enter__()
         stack = ExitStack()
         stack.enter_context(client.lock("entered", ttl_seconds=3600))
         assert client.lock("entered").holder()
         del stack
         wait_until(lambda: not client.lock("entered").holder(), "the lock is released")
         assert client.lock("acquired").holder()
+        assert client.lock("by hand").holder()
+
+
+def test_the_thread_of_on_lost_can_acquire_the_lock_again_for_its_block(hraft_node, may_block):
+    with BlockingClient() as client:
+        lock, again = client.lock("a", ttl_seconds=3600), threading.Event()
+        with lock as fence:
+            lock.on_lost(lambda: (lock.acquire(), again.set()))
+            client.delete(fence.key)
+            with pytest.raises(LockLost):
+                lock.put("b", "1")
+            assert again.wait(PATIENCE_SECONDS)
+            lock.put("b", "1")
+        assert lock.holder() is None
