@@ -15,7 +15,7 @@ from tests.support.paths import ROOT
 
 GLANCE_LINES_COUNT = 8
 MACHINE_PATH = re.compile(r"/(home|root|work|Users|usr/local|opt)/|/tmp/(?!\.\.\.)")
-REAL_PROCESSES = ("tests/slow/process", "tests/release/integrations", "tests/support/processes.py")
+REAL_PROCESSES = ("tests/slow/process", "tests/long/process", "tests/release/integrations", "tests/support/processes.py")
 #: Calls that block the reactor or make a run unrepeatable, and the folders that may use them.
 BANNED_CALLS = {
     "time.sleep": (*REAL_PROCESSES, "tests/release/chaos"),

@@ -4,7 +4,7 @@ To add a release, enter its commit into RELEASES, and run `python -m tests.relea
 directories, a backup, the users, and expected.json with what is stored. The code of a release comes from the history of git.
 From 0.2.0 on, the folder also has the output of `hraft export` in each format, for keys that all formats accept.
 
-`test_data.py` and `tests/slow/upgrades` use all of them.
+The tests in `tests/slow/upgrades` use all of them.
 """
 
 from __future__ import annotations
