@@ -209,7 +209,8 @@ async def _write_and_break(program: Program, fence: Fence, ways: _Ways, random: 
 
 async def close(program: Program, random: Random) -> None:
     """Close a second client while it waits for a lock, a job, changes and the results of writes."""
-    client, world, name = program.new_client(has_session=random.random() < 0.7), program.world, _own_name(program) + b"job"
+    has_session = random.random() < 0.7
+    client, world, name = program.new_client(has_session=has_session), program.world, _own_name(program) + b"job"
     closed_at_seconds = float("inf")
 
     async def wait_for_job() -> None:
@@ -243,7 +244,8 @@ async def close(program: Program, random: Random) -> None:
                     raise Violation("a closed client raises Closed", f"{program.name}: {error!r}") from error
 
     def is_calm() -> bool:
-        return program.progress.is_prompt_since(began_at_seconds)
+        # Without a session, one lost response is enough for an error.
+        return has_session and program.progress.is_prompt_since(began_at_seconds)
 
     async with program.client.lock(name + b"/once") as fence:
         began_at_seconds = program.now_seconds
