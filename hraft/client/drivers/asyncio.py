@@ -137,15 +137,30 @@ class AsyncioDriver:
             # Less than the whole timeout, to tell an unreachable node from one that does not respond. It includes DNS.
             timeout=_connect_timeout(min(CONNECT_TIMEOUT_SECONDS, int(timeout_seconds * 900 + 1) / 1000)),
         )
+        sender, is_stopped = asyncio.current_task(loop), False
 
         def stop() -> None:
-            _call_in(loop, partial(_expire, timer))
+            with suppress(RuntimeError):  # The loop is closed.
+                loop.call_soon_threadsafe(expire)
+
+        def expire() -> None:
+            nonlocal is_stopped
+            if sender is None or is_stopped:
+                return
+            is_stopped = True
+            if sys.version_info >= (3, 11):
+                with suppress(RuntimeError):  # It has expired by itself.
+                    timer.reschedule(0)
+            else:  # async_timeout would cancel the task that changes its deadline.
+                sender.cancel()
 
         try:
             async with timeout(timeout_seconds) as timer:
                 scope.add(stop)
                 return _ResponseStream(await request, loop, self._reading)
         except asyncio.CancelledError:
+            if is_stopped and sys.version_info < (3, 11):
+                raise ResponseLost(ENDED) from None
             # Closing a session cancels its look-ups. Python 3.10 cannot tell that from a cancellation of the task.
             if sys.version_info >= (3, 11) and session.closed and (task := asyncio.current_task()) and not task.cancelling():
                 raise ResponseLost(ENDED) from None
@@ -161,6 +176,7 @@ class AsyncioDriver:
         except aiohttp.ClientError as error:
             raise ResponseLost(reason_of(error)) from error
         finally:
+            sender = None
             scope.discard(stop)
 
     def close_idle_connections(self) -> None:
@@ -235,11 +251,6 @@ class _Connector(aiohttp.TCPConnector):
         if hasattr(connection.transport, "max_size"):  # Only asyncio's own transports have it.
             connection.transport.max_size = _READ_BYTES  # type: ignore[union-attr]
         return connection
-
-
-def _expire(timer: Any) -> None:
-    with suppress(RuntimeError):  # Its block has ended.
-        (timer.reschedule if sys.version_info >= (3, 11) else timer.update)(0)
 
 
 @lru_cache(16)
