@@ -7,6 +7,7 @@ import http.client
 import os
 import signal
 import statistics
+import sys
 import tempfile
 import time
 from pathlib import Path
@@ -14,6 +15,7 @@ from pathlib import Path
 from benchmarks.appends import appends
 from benchmarks.compare import compare
 from benchmarks.fairness import fairness
+from benchmarks.fleet.command import fleet
 from benchmarks.floor import measure_floor
 from benchmarks.load import Figure, sequential_posts, wrk
 from benchmarks.million import million
@@ -212,8 +214,10 @@ _COMMANDS = {
 
 
 def main() -> None:
+    if sys.argv[1:2] == ["fleet"]:
+        sys.exit(fleet(sys.argv[2:]))
     parser = argparse.ArgumentParser(prog="python -m benchmarks", description=__doc__)
-    parser.add_argument("what", choices=["compare", *_COMMANDS])
+    parser.add_argument("what", choices=["compare", "fleet", *_COMMANDS], help="fleet has its own options and --help")
     parser.add_argument("--nodes", type=int, default=3, help="how many nodes the cluster has")
     parser.add_argument("--seconds", type=float, help="how long each load lasts (default: 10; compare: 2)")
     parser.add_argument("--count", type=int, default=3000, help="how many writes one after the other")
@@ -241,6 +245,8 @@ def main() -> None:
     parser.add_argument("--plot", help="compare: draw the ratios of the Python clients into this PNG")
     parser.add_argument("--directory", help="where the data directories go: a real disk, not tmpfs")
     arguments = parser.parse_args()
+    if arguments.what == "fleet":
+        parser.error("fleet must come before its options")
     arguments.seconds = arguments.seconds or (2.0 if arguments.what == "compare" else 10.0)
     arguments.keys = arguments.keys or (200_000 if arguments.what == "responsiveness" else 1_000_000)
     if arguments.what == "compare":
