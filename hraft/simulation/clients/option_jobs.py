@@ -23,6 +23,8 @@ from hraft.simulation.machine.trace import Violation
 _LEVELS: tuple[Level, ...] = ("linearizable", "lease", "stale")
 #: `close` has two seconds for its last calls.
 _CLOSE_SECONDS = 2.5
+#: Steps without a wait can move the clock by microseconds. A packet takes longer than this.
+_MOMENT_SECONDS = 0.0001
 
 
 def _expecting(program: Program, rule: str) -> Callable[[object, object], None]:
@@ -240,7 +242,8 @@ async def close(program: Program, random: Random) -> None:
                 world.marks["a wait has ended with its client"] += 1
             except EXPECTED_ERRORS as error:
                 # An acquisition that has failed before takes a moment to leave the queue, and keeps its error.
-                if program.now_seconds > closed_at_seconds or (program.now_seconds == closed_at_seconds and is_calm()):
+                since_close_seconds = program.now_seconds - closed_at_seconds
+                if since_close_seconds > _MOMENT_SECONDS or (since_close_seconds >= 0 and is_calm()):
                     raise Violation("a closed client raises Closed", f"{program.name}: {error!r}") from error
 
     def is_calm() -> bool:
