@@ -23,7 +23,13 @@ _MEMORY_BYTES = 4 << 30
 #: Test directories by package. Errors in storage may also be found by the node tests with real storage.
 TESTS = {
     "raft": ("raft", "slow/simulation/test_scenarios_reads.py"),
-    "storage": ("storage", "node", "slow/simulation/test_snapshot_transfer.py", "slow/faults/test_missing_files.py"),
+    "storage": (
+        "storage",
+        "slow/faults/test_storage_crashes.py",
+        "node",
+        "slow/simulation/test_snapshot_transfer.py",
+        "slow/faults/test_missing_files.py",
+    ),
     "node": (
         "node",
         "slow/simulation/test_corruption_check.py",
@@ -33,8 +39,8 @@ TESTS = {
         "slow/faults/test_missing_files.py",
     ),
     "peers": ("peers",),
-    "kv": ("kv", "slow/test_snapshot_replicas.py", "slow/upgrades/test_store_releases.py"),
-    "etcd": ("etcd",),
+    "kv": ("kv", "slow/test_store_model.py", "slow/test_snapshot_replicas.py", "slow/upgrades/test_store_releases.py"),
+    "etcd": ("etcd", "slow/edges/test_grpc_lasting.py"),
     "net": ("net", "peers"),
     "auth": ("auth", "slow/test_logins.py"),
     "web": (
@@ -50,7 +56,7 @@ TESTS = {
         "client/routing/test_outcomes.py",
         "client/routing/test_caller_silent_nodes.py",
         "client/recipes/test_once.py",
-        "client/recipes/test_lock_queue.py",
+        "slow/edges/test_lock_queue.py",
         "client/routing/test_endpoints.py",
         "client/routing/test_caller_members.py",
         "client/routing/test_caller_strangers.py",
