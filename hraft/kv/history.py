@@ -13,7 +13,7 @@ from operator import attrgetter
 
 import msgspec
 
-from hraft.kv.commands import is_within
+from hraft.kv.commands import TO_THE_LAST
 from hraft.kv.records import Record
 from hraft.limits import DEFAULTS, StoreLimits
 
@@ -89,11 +89,10 @@ class History:
 
         `revision` must not be below `oldest_revision`.
         """
-        found: dict[bytes, Record | None] = {}
-        for event in self._from(self._place_after(revision)):
-            if event.key not in found and is_within(event.key, start, end):
-                found[event.key] = event.previous
-        return found
+        # Thousands of mirrors may ask at once, so there is no call for each event. The earliest event of a key comes last.
+        last, is_endless = start + b"\0" if end is None else end, end == TO_THE_LAST
+        events = reversed(self._events[self._place_after(revision) :])
+        return {event.key: event.previous for event in events if start <= event.key and (is_endless or event.key < last)}
 
     def changes_after(self, revision: int) -> Iterator[Change]:
         """Yield the changes after `revision` in order.

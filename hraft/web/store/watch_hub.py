@@ -36,6 +36,8 @@ WATCH_TURN_CHANGES_COUNT = 1000
 WATCH_TURN_BYTES = 256 * 1024
 #: Revisions that a lagging watcher skips at once if none of its keys has changed in them.
 WATCH_BLOCK_REVISIONS_COUNT = 256
+#: With fewer watchers, it is cheaper that each examines the changes itself.
+WATCH_CROWD_COUNT = 32
 #: How often the hub checks for idle groups and for watchers that do not read.
 WATCH_LOOK_SECONDS = 1.0
 
@@ -633,10 +635,11 @@ class Hub:
     def _skip_blocks(self, watcher: Watcher, steps_count: int) -> tuple[int, int]:
         """Advance a watcher over blocks without its keys. Return the steps that this took, and up to which revision to look next.
 
-        A client may resume thousands of quiet watches at once, and each of them would examine the whole history.
+        Thousands of quiet watches may resume at once, and each of them would examine the whole history.
         """
         store, view, size, taken_count = self._store(), watcher.view, WATCH_BLOCK_REVISIONS_COUNT, 0
-        while view.shares_outlet and (last := (watcher.position // size + 1) * size) <= self._position:
+        is_in_crowd = view.shares_outlet or len(self._watchers) >= WATCH_CROWD_COUNT
+        while is_in_crowd and (last := (watcher.position // size + 1) * size) <= self._position:
             keys = self._changed_keys.get(last)
             if keys is None:
                 changes = store.changes_after(max(last - size, store.kept_revision))

@@ -599,8 +599,8 @@ STORE = (
         "C15a",
         "a read of an earlier revision returns the record before the last change, not before the first one",
         "kv/history",
-        "if event.key not in found and is_within",
-        "if is_within",
+        "events = reversed(",
+        "events = iter(",
     ),
     bug(
         "C15b",
