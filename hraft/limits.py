@@ -72,14 +72,16 @@ class StoreLimits(Struct, frozen=True):
 DEFAULTS = StoreLimits()
 
 # --- connections ---------------------------------------------------------------------------------
-#: HTTP connections. Fewer if the process may not open enough files.
-HTTP_CONNECTIONS_COUNT = 2048
+#: HTTP connections. Fewer if the process may not open enough files, or has too little memory.
+HTTP_CONNECTIONS_COUNT = 65_000
+#: Those that a node takes with any amount of memory.
+HTTP_CONNECTIONS_LEAST_COUNT = 2048
 #: Refused clients whose connections are not closed yet, in addition to HTTP_CONNECTIONS_COUNT.
 HTTP_REFUSED_COUNT = 128
 #: An HTTP connection without a request is closed after this time.
 IDLE_CONNECTION_TIMEOUT_SECONDS = 60.0
 #: Watchers with a connection each, and never more than three quarters of the HTTP connections.
-WATCHERS_COUNT = 1536
+WATCHERS_COUNT = HTTP_CONNECTIONS_COUNT * 3 // 4
 #: Watchers in the streams of gRPC, of all clients together.
 GRPC_WATCHERS_COUNT = 50_000
 #: Messages that wait until a watcher reads.

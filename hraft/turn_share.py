@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
+RENEWALS_TURN_SECONDS: Final = 0.02
 REQUESTS_TURN_SECONDS: Final = 0.01
 TLS_TURN_SECONDS: Final = 0.01
 APPLY_TURN_SECONDS: Final = 0.005

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from enum import Enum
+from functools import partial
 from typing import Any, Protocol, TypeAlias
 
 from twisted.internet import protocol
@@ -31,6 +32,7 @@ from twisted.web.server import version
 from zope.interface import implementer
 
 from hraft import limits
+from hraft.http.admission import ASKED, HOLDING, HTTP_GRACE_SECONDS, MONITORING, NEW, RENEWAL, SERVED, Standing, standing_after
 from hraft.http.http2 import PREFACE, Application, Http2Connection
 from hraft.http.memory import UNCOUNTED_BYTES, MemoryBudget
 from hraft.http.messages import CLOSE, CLUSTER, Request, Response, address_of, chunk, encode_response
@@ -38,7 +40,7 @@ from hraft.http.problems import Problem, stopping, too_slow
 from hraft.http.request_parser import RequestParser
 from hraft.http.resource import ApiResource
 from hraft.http.streams import StreamedResponse, Streaming
-from hraft.http.turns import Scheduler
+from hraft.http.turns import Renewals, Scheduler
 from hraft.net.sockets import limit_unsent, send
 from hraft.turn_share import SLICE_SECONDS, DeferredCall
 
@@ -54,8 +56,10 @@ PIPELINED_SECONDS = SLICE_SECONDS
 REFUSED_LINGER_SECONDS = 2.0
 #: How long a closing connection may take to deliver what was written to it, unless that is the end of a large response.
 HTTP_CLOSE_TIMEOUT_SECONDS = 15.0
-#: A new connection is not considered idle before this time.
-HTTP_GRACE_SECONDS = 0.1
+#: How long a full node waits for the request of a guest.
+GUEST_SECONDS = 2.0
+#: With so many connections, a renewal that follows such a pause waits for others.
+GATHERING_COUNT, _REGULAR_SECONDS = 200, 0.5
 
 
 class Answering(Protocol):
@@ -80,10 +84,17 @@ class Site(Protocol):
     api: Answering
     clock: IReactorTime
     scheduler: Scheduler
+    renewals: Renewals
     memory: MemoryBudget
     common: ServerHeaders
 
-    def opened(self, connection: Connection) -> None: ...
+    def opened(self, connection: Connection, is_guest: bool = False) -> None: ...
+
+    @property
+    def waits_for(self) -> Callable[[Connection, Standing], None]: ...
+
+    @property
+    def connections_count(self) -> int: ...
 
     def refused(self, connection: Connection) -> None: ...
 
@@ -130,13 +141,15 @@ class HttpConnection(protocol.Protocol):
 
     transport: Any
 
-    def __init__(self, site: Site, refusal: Problem | None = None) -> None:
-        """`refusal`: the error that the client gets as soon as it connects."""
+    def __init__(self, site: Site, refusal: Problem | None = None, is_guest: bool = False) -> None:
+        """`refusal`: the error that the client gets as soon as it connects, or a guest for a request that can wait."""
         self._site = site
         self._clock = site.clock
         self._scheduler = site.scheduler
         self._memory = site.memory
         self._refusal = refusal
+        self._is_guest = is_guest
+        self._standing = NEW
         self._requests = RequestParser()
         self.serve(site.api, site.common)
         self._state = IDLE
@@ -190,11 +203,19 @@ class HttpConnection(protocol.Protocol):
             self.transport.setTcpNoDelay(True)
         limit_unsent(self.transport)
         self.transport.registerProducer(self, True)
-        self._site.opened(self)
+        self._site.opened(self, self._is_guest)
         if self._refusal is None:
             self._wait(self._clock.seconds())
+        elif self._is_guest:
+            self._start_timer(GUEST_SECONDS, partial(self._dismiss_guest, self._refusal))
         else:
             self.refuse(self._refusal)
+
+    def _dismiss_guest(self, refusal: Problem) -> None:
+        if self._current_request is None:
+            self.refuse(refusal)
+        else:  # A renewal may wait for an election.
+            self._start_timer(GUEST_SECONDS, partial(self._dismiss_guest, refusal))
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         successor, self._successor = self._successor, None
@@ -218,6 +239,8 @@ class HttpConnection(protocol.Protocol):
         elif self._state in (STREAMING, CLOSING):
             self._close()
         else:
+            self._standing = ASKED if self._has_asked else NEW
+            self._site.waits_for(self, self._standing)
             self._wait(self._clock.seconds())
 
     def writeConnectionLost(self) -> None:
@@ -308,14 +331,14 @@ class HttpConnection(protocol.Protocol):
             self.transport.resumeProducing()
 
     @property
-    def turn(self) -> tuple[bool, float] | None:
-        """Return whether the client ever sent a request, and since when the node waits for the client.
+    def turn(self) -> tuple[Standing, float] | None:
+        """Return the standing of the client, and since when the node waits for the client.
 
         None while the client waits for the node, or the connection is closing. A client that may be gone does not count as
         waiting, or those that have given up would fill a node without a leader.
         """
         is_waiting = self._state in (IDLE, RECEIVING) or (self._is_half_closed and self._state is ANSWERING)
-        return (self._has_asked, self._waiting_since_seconds) if is_waiting else None
+        return (self._standing, self._waiting_since_seconds) if is_waiting and not self._is_guest else None
 
     # --- requests and responses ------------------------------------------------------------------
 
@@ -329,17 +352,29 @@ class HttpConnection(protocol.Protocol):
             # With a `haproxy:` endpoint, the address is only known when the first data has arrived.
             self._requests.peer = address_of(self.transport.getPeer())
             if self._refusal is not None:
-                self.refuse(self._refusal)
-                return
+                if not (self._is_guest and (RENEWAL.match(data) or MONITORING.match(data))):
+                    self.refuse(self._refusal)
+                    return
+                self._refusal, self._is_last = None, True
+        if self._state is IDLE:
+            self._scheduler = self._site.renewals if RENEWAL.match(data) else self._site.scheduler
         if not self._has_asked and self._requests.unread[:4] == PREFACE and self._api.http2 is not None:
             self._continue_with(Http2Connection(self._site, self._api.http2), bytes(self._requests.unread))
         elif self._current_request is not None or self._later is not None:
             self._set_reading()
+        elif self._scheduler is self._site.renewals and self._may_gather(data):
+            self._state = ANSWERING
+            self._later = self._site.renewals.gather(self._serve)
         elif self._scheduler.is_batching and self._state is IDLE and self._has_asked:
             self._state = ANSWERING
             self._later = self._scheduler.later(self._serve)
         else:
             self._serve()
+
+    def _may_gather(self, data: bytes) -> bool:
+        """Return whether this is a regular renewal among many. A client that sends one after the other must not be slowed."""
+        is_regular = self._state is IDLE and self._clock.seconds() - self._waiting_since_seconds >= _REGULAR_SECONDS
+        return is_regular and self._has_asked and data[:4] == b"POST" and self._site.connections_count >= GATHERING_COUNT
 
     def _continue_with(self, successor: Http2Connection, received: bytes) -> None:
         """Let another protocol serve this client from its first byte on."""
@@ -404,7 +439,7 @@ class HttpConnection(protocol.Protocol):
     def _check_head(self) -> None:
         """Refuse a request before its body arrives: without permission, or if there is no memory for it."""
         requests = self._requests
-        if requests.size_bytes > UNCOUNTED_BYTES and not self._count():
+        if requests.size_bytes > self._memory.uncounted_bytes and not self._count():
             raise self._memory.refusal()
         if requests.headers is None or self._checking is not None:
             return
@@ -447,6 +482,9 @@ class HttpConnection(protocol.Protocol):
         request, self._waiting = self._current_request, None
         if request is None:  # The client has disconnected.
             return
+        is_renewal = self._scheduler is self._site.renewals
+        if self._standing < (HOLDING if is_renewal else SERVED) and not self._is_half_closed:
+            self._standing = max(self._standing, standing_after(request.path, response.status, is_renewal))
         now = self._clock.seconds()
         common = self._common
         lines = common.lines if now < common.valid_until_seconds else common.renewed(now)
@@ -518,7 +556,7 @@ class HttpConnection(protocol.Protocol):
         # The whole response stays in memory until its last part is written.
         response_bytes = len(memoryview(self._rest.obj)) if self._rest else 0
         size_bytes = self._requests.size_bytes + response_bytes + body_bytes
-        return self._memory.hold(self, size_bytes if size_bytes > UNCOUNTED_BYTES else 0)
+        return self._memory.hold(self, size_bytes if size_bytes > self._memory.uncounted_bytes else 0)
 
     # --- timeouts --------------------------------------------------------------------------------
 
@@ -544,6 +582,7 @@ class HttpConnection(protocol.Protocol):
             return  # More data of the same request does not extend its timeout.
         self._state = RECEIVING if is_receiving else IDLE
         self._waiting_since_seconds = now
+        self._site.waits_for(self, self._standing)
         if self._timer is None:
             self._timer = self._clock.callLater(self._timeout_seconds, self._close_idle_connection)
         elif is_receiving and self._timer.getTime() > now + self._timeout_seconds:  # An earlier timer restarts itself.

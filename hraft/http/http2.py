@@ -33,6 +33,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from hraft import limits
+from hraft.http.admission import ASKED, HOLDING, NEW, SERVED, Standing
 from hraft.http.h2_state import H2State
 from hraft.http.memory import UNCOUNTED_BYTES, MemoryBudget
 from hraft.http.messages import address_of
@@ -115,6 +116,9 @@ class Site(Protocol):
     memory: MemoryBudget
 
     def opened(self, connection: Any) -> None: ...
+
+    @property
+    def waits_for(self) -> Callable[[Any, Standing], None]: ...
 
     def refused(self, connection: Any) -> None: ...
 
@@ -210,9 +214,9 @@ class Http2Connection(protocol.Protocol):
         #: The sum of their `counted_bytes`.
         self._counted_bytes = 0
         self._peer = ""
-        self._has_asked = False
         #: When the connection was made, or has last sent data or ended a stream.
         self._idle_since_seconds = 0.0
+        self._standing = NEW
         #: Checks the streams, or ends a closing connection.
         self._timer: IDelayedCall | None = None
         #: New requests are refused, and the connection closes after the last response.
@@ -252,8 +256,8 @@ class Http2Connection(protocol.Protocol):
         lose_after(self.transport, VANISHED_SECONDS)
         self.transport.registerProducer(self, True)
         self._peer = address_of(self.transport.getPeer())
-        self._idle_since_seconds = self._clock.seconds()
         self._site.opened(self)
+        self._note_use(NEW)
         self._h2.initiate_connection()
         self._h2.increment_flow_control_window(CONNECTION_WINDOW_BYTES)
         self._plan_send()
@@ -283,10 +287,15 @@ class Http2Connection(protocol.Protocol):
         self._memory.hold(self, 0)
 
     @property
-    def turn(self) -> tuple[bool, float] | None:
+    def turn(self) -> tuple[Standing, float] | None:
         """As that of `HttpConnection`: None while the node works for the client."""
         is_busy = any(stream.receiver is not None and stream.receiver.is_busy for stream in self._streams.values())
-        return None if is_busy or self._is_closing else (self._has_asked, self._idle_since_seconds)
+        return None if is_busy or self._is_closing else (self._standing, self._idle_since_seconds)
+
+    def _note_use(self, standing: Standing) -> None:
+        if not self._is_closing:
+            self._standing, self._idle_since_seconds = max(self._standing, standing), self._clock.seconds()
+            self._site.waits_for(self, self._standing)
 
     def serve(self, api: Any, common: Any) -> None:
         """Do nothing: only a node with its API has such connections."""
@@ -425,7 +434,7 @@ class Http2Connection(protocol.Protocol):
         if self._is_finishing:
             self._reset(number, ErrorCodes.REFUSED_STREAM)
             return
-        self._has_asked = True
+        self._note_use(ASKED)
         stream = self._streams[number] = Http2Stream(self, number, headers, self._peer, self._clock.seconds())
         if len(self._streams) > OWN_STREAMS_COUNT:
             stream.shares_count = 1 + sum(32 + len(name) + len(value) for name, value in headers) // STREAM_BYTES
@@ -505,7 +514,9 @@ class Http2Connection(protocol.Protocol):
                 sent_bytes += self._send_portion(stream)
                 self._count(stream)
             if sent_bytes:
-                self._has_progressed, self._idle_since_seconds = True, self._clock.seconds()
+                self._has_progressed = True
+                # Errors have no data. A stream that stays open after a response may be one for renewals.
+                self._note_use(HOLDING if self._streams else SERVED)
             send(self.transport, self._h2.data_to_send())
         if self._ready and not self._is_full and self._later is None:
             self._later = self._scheduler.later(self._parse)
@@ -571,7 +582,7 @@ class Http2Connection(protocol.Protocol):
         size_bytes, stream.unacknowledged_bytes = stream.unacknowledged_bytes, 0
         if size_bytes:
             self._h2.acknowledge_received_data(size_bytes, stream.number)
-        self._idle_since_seconds = self._clock.seconds()
+        self._note_use(ASKED)
         stream.close()
         self._count(stream)
         self._close_if_finished()

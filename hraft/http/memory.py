@@ -14,6 +14,8 @@ from hraft.http.problems import ETCD_ERROR, NOT_DONE, UNKNOWN, Problem, retry_la
 CONNECTIONS_BYTES = 256 * 1024 * 1024
 #: Up to this size, the buffers of one connection are not counted.
 UNCOUNTED_BYTES = 64 * 1024
+#: Incomplete requests of all connections together that are not counted. With more connections, each has less.
+_ALL_UNCOUNTED_BYTES = 128 * 1024 * 1024
 
 
 class MemoryBudget:
@@ -22,12 +24,18 @@ class MemoryBudget:
     def __init__(self, limit_bytes: int = CONNECTIONS_BYTES) -> None:
         self.limit_bytes = limit_bytes
         self.used_bytes = 0
+        #: Up to this size, an incomplete request is not counted.
+        self.uncounted_bytes = UNCOUNTED_BYTES
         #: Size of the buffers by owner, without those up to UNCOUNTED_BYTES.
         self.held: dict[Hashable, int] = {}
         #: Streams of HTTP/2 beyond those that each connection may have.
         self.shared_streams_count = 0
         #: Number of connections that refer to a shared message, by its id().
         self._shared: dict[int, int] = {}
+
+    def share_among(self, connections_count: int) -> None:
+        """Adapt `uncounted_bytes` to the number of open connections."""
+        self.uncounted_bytes = min(UNCOUNTED_BYTES, _ALL_UNCOUNTED_BYTES // connections_count)
 
     def hold(self, owner: Hashable, size_bytes: int) -> bool:
         """Set the size of the owner's buffers. Return False, and change nothing, if that would exceed the limit."""

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from twisted.internet.defer import Deferred
@@ -12,17 +13,22 @@ from twisted.web.resource import Resource
 from zope.interface import implementer
 
 from hraft import limits
-from hraft.http.http1 import HTTP_GRACE_SECONDS, Answering, Connection, HttpConnection, ServerHeaders
+from hraft.http.admission import HTTP_GRACE_SECONDS, NEW, IdleConnections, Standing
+from hraft.http.http1 import Answering, Connection, HttpConnection, ServerHeaders
 from hraft.http.http2 import Http2Connection
 from hraft.http.memory import MemoryBudget
 from hraft.http.problems import NOT_DONE, Problem, retry_later, stopping
-from hraft.http.turns import Scheduler
+from hraft.http.turns import Renewals, Scheduler
+
+#: The part of HTTP_REFUSED_COUNT that guests may use.
+_GUESTS_COUNT = limits.HTTP_REFUSED_COUNT * 3 // 4
 
 
 @implementer(IProtocolNegotiationFactory)
 class HttpSite(ServerFactory):
     """Serves at most `connections_count` clients at a time. When it is full, a new client replaces an idle one.
 
+    If there is none, the new client is a *guest*: it is refused unless its one request is a renewal, or from the monitoring.
     `api` answers all requests until `serve` is called.
     """
 
@@ -31,6 +37,9 @@ class HttpSite(ServerFactory):
     def __init__(self, api: Answering, clock: IReactorTime, connections_count: int = limits.HTTP_CONNECTIONS_COUNT) -> None:
         self.connections_limit = connections_count
         self._connections: dict[Connection, None] = {}
+        self._idle: IdleConnections[Connection] = IdleConnections()
+        self.waits_for = self._idle.add
+        self._guests: dict[Connection, None] = {}
         #: Refused connections that are about to be closed, oldest first.
         self._refused: dict[Connection, None] = {}
         #: Number of refused connections since the start.
@@ -39,6 +48,7 @@ class HttpSite(ServerFactory):
         self._is_removed = False
         self.clock = clock
         self.scheduler = Scheduler(clock)
+        self.renewals = Renewals(clock)
         self.memory = MemoryBudget()
         self.api = api
         self.common = ServerHeaders(api.cluster)
@@ -76,7 +86,7 @@ class HttpSite(ServerFactory):
             self._drained = []
             for part in self.api.streaming:
                 part.stop()
-            for connection in list(self._connections):
+            for connection in (*self._connections, *self._guests):
                 connection.finish(self._is_fresh(connection.turn))
         self._drained.append(deferred)
         self._check_drained()
@@ -92,7 +102,7 @@ class HttpSite(ServerFactory):
         if self.is_stopping:
             return HttpConnection(self, stopping())
         if len(self._connections) >= self.connections_limit and not self._make_room():
-            return HttpConnection(self, _too_many(self.connections_limit))
+            return HttpConnection(self, _too_many(self.connections_limit), is_guest=len(self._guests) < _GUESTS_COUNT)
         return HttpConnection(self)
 
     @property
@@ -100,26 +110,31 @@ class HttpSite(ServerFactory):
         """Return the number of connected clients."""
         return len(self._connections)
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether requests have used up their time in this turn."""
+        return self.scheduler.is_over or self.renewals.is_over
+
+    def after_renewals(self, function: Callable[[], object]) -> None:
+        """Call a function when the renewals that have reached this machine were passed on to the API."""
+
+        def after_requests() -> None:
+            self.renewals.release()
+            self.renewals.later(function)
+
+        # The reactor reads its sockets once. Then the renewals of gRPC wait among the other requests.
+        self.clock.callLater(0, self.scheduler.later, after_requests)
+
     def _make_room(self) -> bool:
-        """Refuse the client that has been idle longest, so that idle clients cannot block others (O6).
+        """Refuse an idle client. Return False if there is none that has to give way."""
+        connection = self._idle.replaceable(self.clock.seconds())
+        if connection is not None:
+            connection.refuse(_too_many(self.connections_limit))
+        return connection is not None
 
-        Clients that never sent a request are refused first. Return False if there is no idle client.
-        """
-        turns = [(turn, connection) for connection in self._connections if (turn := connection.turn) is not None]
-        if not turns:
-            return False
-        turn, connection = min(turns, key=lambda pair: pair[0])
-        if self._is_fresh(turn):
-            return False  # All clients have connected in one burst.
-        connection.refuse(_too_many(self.connections_limit))
-        return True
-
-    def _is_fresh(self, turn: tuple[bool, float] | None) -> bool:
+    def _is_fresh(self, turn: tuple[Standing, float] | None) -> bool:
         """Return whether a client is so new that its first request may not have been read yet."""
-        if turn is None:
-            return False
-        has_asked, since = turn
-        return not has_asked and self.clock.seconds() - since < HTTP_GRACE_SECONDS
+        return turn is not None and turn[0] is NEW and self.clock.seconds() - turn[1] < HTTP_GRACE_SECONDS
 
     def acceptableProtocols(self) -> list[bytes]:
         """Return the protocols that clients of other TLS endpoints can choose (ALPN), the preferred one first.
@@ -128,28 +143,41 @@ class HttpSite(ServerFactory):
         """
         return [b"http/1.1"] if self.api.http2 is None else [b"http/1.1", b"h2"]
 
-    def opened(self, connection: Connection) -> None:
+    def opened(self, connection: Connection, is_guest: bool = False) -> None:
         """Add a connection."""
-        self._connections[connection] = None
+        if is_guest:
+            self._guests[connection] = None
+            self._limit_refused()
+        else:
+            self._connections[connection] = None
+            self.memory.share_among(len(self._connections))
 
     def closed(self, connection: Connection) -> None:
         """Remove a connection that was closed."""
-        self._connections.pop(connection, None)
+        self._forget(connection)
         self._refused.pop(connection, None)
         self._check_drained()
 
     def refused(self, connection: Connection) -> None:
-        """Stop counting a refused connection, which lingers so that the client can read the response. Limit how many linger."""
-        self._connections.pop(connection, None)
+        """Stop counting a refused connection, which lingers so that the client can read the response."""
+        self._forget(connection)
         self.refused_count += 1
         self._refused[connection] = None
-        if len(self._refused) > limits.HTTP_REFUSED_COUNT:
+        self._limit_refused()
+
+    def _forget(self, connection: Connection) -> None:
+        self._connections.pop(connection, None)
+        self._guests.pop(connection, None)
+        self._idle.discard(connection)
+
+    def _limit_refused(self) -> None:
+        if self._refused and len(self._refused) + len(self._guests) > limits.HTTP_REFUSED_COUNT:
             first = next(iter(self._refused))
             del self._refused[first]
             first.cut()
 
     def _check_drained(self) -> None:
-        if self._drained and not self._connections and not self._refused:
+        if self._drained and not (self._connections or self._refused or self._guests):
             waiting, self._drained = self._drained, []
             for deferred in waiting:
                 deferred.callback(None)

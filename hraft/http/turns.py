@@ -15,12 +15,12 @@ from collections.abc import Callable, Generator
 from typing import Any, Final, TypeAlias, TypeVar, cast
 
 from twisted.internet.defer import Deferred, maybeDeferred
-from twisted.internet.interfaces import IReactorTime
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from hraft import limits
 from hraft.errors import ProposalDropped
 from hraft.http.messages import Request
-from hraft.turn_share import REQUESTS_TURN_SECONDS, SLICE_SECONDS, DeferredCall, TurnShare
+from hraft.turn_share import RENEWALS_TURN_SECONDS, REQUESTS_TURN_SECONDS, SLICE_SECONDS, DeferredCall, TurnShare
 
 #: A single client has no others to wait for, and waiting costs a fifth of a read. So after a turn with one response, the next
 #: ones are sent immediately: twice as many after each such turn, up to this limit.
@@ -29,6 +29,8 @@ IMMEDIATE_COUNT: Final = 32
 IMMEDIATE_STEPS_COUNT: Final = 2
 #: After a turn with this many responses, all requests of a turn are received before the first one is answered.
 BATCH_COUNT: Final = 4
+#: How long a regular renewal waits for others on a node with many clients.
+GATHER_SECONDS: Final = 0.05
 
 T = TypeVar("T")
 #: Yields between steps that take a millisecond at most, and returns the result.
@@ -56,8 +58,8 @@ def in_turn() -> Steps[None]:
 class Scheduler(TurnShare):
     """Schedules the HTTP requests of one node."""
 
-    def __init__(self, clock: IReactorTime) -> None:
-        super().__init__(clock, REQUESTS_TURN_SECONDS)
+    def __init__(self, clock: IReactorTime, limit_seconds: float = REQUESTS_TURN_SECONDS) -> None:
+        super().__init__(clock, limit_seconds)
         #: Time that the first steps of responses have used in this turn, in `run`.
         self._run_seconds = 0.0
         self._renderings: dict[_Rendering, None] = {}
@@ -152,6 +154,39 @@ class Scheduler(TurnShare):
             self._renderings.pop(rendering, None)
             if clock.seconds() >= until_seconds:
                 break
+
+
+class Renewals(Scheduler):
+    """Schedules the renewals of leases. They have a queue and a share of their own, so they wait for no other request."""
+
+    def __init__(self, clock: IReactorTime) -> None:
+        super().__init__(clock, RENEWALS_TURN_SECONDS)
+        self._gathered: dict[DeferredCall, None] = {}
+        self._timer: IDelayedCall | None = None
+
+    def gather(self, function: Callable[[], object]) -> DeferredCall:
+        """Like `later`, but wait up to GATHER_SECONDS for others, to share the way to the leader and its round of heartbeats."""
+        call = DeferredCall(self, function)
+        self._gathered[call] = None
+        if self._timer is None:
+            self._timer = self.clock.callLater(GATHER_SECONDS, self.release)
+        return call
+
+    def release(self) -> None:
+        """End the wait of the gathered calls."""
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()
+        self._timer = None
+        if self._gathered:
+            self._waiting.update(self._gathered)
+            self._gathered.clear()
+            self._wake()
+
+    def cancel(self, call: DeferredCall) -> None:
+        self._gathered.pop(call, None)
+        if not self._gathered:
+            self.release()
+        super().cancel(call)
 
 
 class _Rendering:

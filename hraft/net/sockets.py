@@ -13,9 +13,11 @@ from contextlib import suppress
 from typing import Any, cast
 
 from twisted.internet import tcp
+from twisted.internet.abstract import isIPAddress
 from twisted.internet.defer import Deferred, gatherResults, maybeDeferred
 from twisted.internet.endpoints import (
     HostnameEndpoint,
+    TCP4ClientEndpoint,
     serverFromString,
 )
 from twisted.internet.interfaces import IListeningPort, IProtocolFactory, IStreamClientEndpoint
@@ -25,7 +27,7 @@ from hraft.errors import BadAddress, PortUnusable
 from hraft.net.addresses import Address, Endpoint
 
 #: Connections that the kernel keeps while the reactor is busy.
-BACKLOG_CONNECTIONS_COUNT = 511
+BACKLOG_CONNECTIONS_COUNT = 4096
 #: Connections that are accepted in one reactor turn.
 ACCEPTED_CONNECTIONS_COUNT = 32
 #: Data that the kernel takes for a connection before it can send it: see `limit_unsent`.
@@ -69,6 +71,8 @@ def listen(reactor: Any, where: Address | Endpoint, factory: IProtocolFactory) -
 
 def host_endpoint(reactor: Any, host: str, port: int, timeout_seconds: float = CONNECT_TIMEOUT_SECONDS) -> IStreamClientEndpoint:
     """Return the endpoint that connects to a host name or IP address (IPv6 without brackets)."""
+    if isIPAddress(host):  # Otherwise a thread would look it up, and go on after a cancellation.
+        return TCP4ClientEndpoint(reactor, host, port, timeout=timeout_seconds)
     endpoint: Any = HostnameEndpoint(reactor, host, port, timeout=timeout_seconds, attemptDelay=_NEXT_ADDRESS_SECONDS)
     # Twisted refuses to resolve names that are invalid under IDNA, such as those of Docker Compose, which have underscores.
     endpoint._badHostname = False

@@ -39,7 +39,10 @@ from hraft.turn_share import TLS_TURN_SECONDS, TurnShare
 TLS_HANDSHAKE_TIMEOUT_SECONDS = 10.0
 #: How long the end that connected waits for the close alert of the other end.
 TLS_CLOSE_TIMEOUT_SECONDS = 3.0
-
+#: A handshake that could not begin within this time is dropped. In a longer queue, all would run into their timeouts.
+TLS_QUEUE_SECONDS = TLS_HANDSHAKE_TIMEOUT_SECONDS * 0.7
+#: By this factor, the share of new handshakes is smaller while requests are waiting.
+_BUSY_FACTOR = 3
 
 #: The first byte of every TLS connection: the type of a handshake record.
 _HANDSHAKE = b"\x16"
@@ -95,13 +98,13 @@ class SecuredConnection(BufferingTLSTransport):
             if data[:1].isalpha():
                 self.transport.write(self.factory.answer_to_plain)
             self.transport.loseConnection()
-        self._is_first = False
+        is_first, self._is_first = self._is_first, False
         if self._is_foreign:
             return
         if self._is_settled or self.host is not None:
             self.decrypt(data)
         else:
-            self.factory.shake_hands(self, data)
+            self.factory.shake_hands(self, data, is_first)
 
     def decrypt(self, data: bytes) -> None:
         """Decrypt TLS records and pass the data to the wrapped protocol."""
@@ -241,6 +244,7 @@ class Secured(TLSMemoryBIOFactory):
     """Adds TLS to the connections of another factory. `context` returns the OpenSSL context.
 
     `host` is the server that a client connects to; None on the server. `answer_to_plain` is the response to plain HTTP.
+    `is_busy` returns whether the clients that are connected already have to wait.
     """
 
     noisy = False
@@ -253,35 +257,43 @@ class Secured(TLSMemoryBIOFactory):
         clock: IReactorTime,
         host: str | None = None,
         answer_to_plain: bytes = b"",
+        is_busy: Callable[[], bool] = lambda: False,
     ) -> None:
         super().__init__(_Creator(context, host), host is not None, _Inside(factory), clock)
         self.clock = clock
         self.host = host
         self.answer_to_plain = answer_to_plain
-        self._share = TurnShare(clock, TLS_TURN_SECONDS)
+        self._is_busy = is_busy
+        #: A handshake that has begun does not wait behind new ones. If its client gave up, the work for it would be wasted.
+        self._new, self._begun = TurnShare(clock, TLS_TURN_SECONDS / 2), TurnShare(clock, TLS_TURN_SECONDS / 2)
         #: The data of handshakes that wait for a later turn.
         self._waiting: dict[SecuredConnection, bytes] = {}
 
-    def shake_hands(self, connection: SecuredConnection, data: bytes) -> None:
+    def shake_hands(self, connection: SecuredConnection, data: bytes, is_first: bool) -> None:
         """Continue a handshake, now or in a later reactor turn: each takes about 1 ms, and all clients may connect at once."""
+        share, now = self._new if is_first else self._begun, self.clock.seconds()
         if connection in self._waiting:
             self._waiting[connection] += data
-        elif self._share.is_over:
+        elif share.is_over:
             self._waiting[connection] = data
-            self._share.later(lambda: self._continue(connection))
+            share.later(lambda: self._continue(connection, is_first, now))
         else:
-            began_seconds = self.clock.seconds()
             connection.decrypt(data)
-            self._share.spend(self.clock.seconds() - began_seconds)
+            share.spend((self.clock.seconds() - now) * (_BUSY_FACTOR if is_first and self._is_busy() else 1))
 
     def forget(self, connection: SecuredConnection) -> None:
         """Drop the pending data of a lost connection."""
         self._waiting.pop(connection, None)
 
-    def _continue(self, connection: SecuredConnection) -> None:
+    def _continue(self, connection: SecuredConnection, is_first: bool, arrived_at: float) -> None:
         data = self._waiting.pop(connection, None)
-        if data is not None and connection.connected:
-            self.shake_hands(connection, data)
+        if data is None or not connection.connected:
+            return
+        if is_first and self.clock.seconds() - arrived_at > TLS_QUEUE_SECONDS:
+            connection.objection = "too many handshakes are waiting"
+            connection.abortConnection()
+        else:
+            self.shake_hands(connection, data, is_first)
 
     def logPrefix(self) -> str:
         return f"{self.wrappedFactory.logPrefix()} (TLS)"

@@ -5,8 +5,8 @@ keep-alive. The leader ends expired leases with an entry of the log (`ExpireLeas
 
 After a successful keep-alive, a lease exists for at least its TTL from the time of the request, even if the leader changes:
 
-- The leader first confirms its leadership with a round of heartbeats that begins after the request arrived, and only then moves
-  the deadline. If another leader had been elected before, the round would not be confirmed.
+- The leader first confirms its leadership with a round of heartbeats that begins after the request arrived, and only then
+  responds. If another leader had been elected before, the round would not be confirmed.
 - A later leader starts with new deadlines for all leases, counted from its first entry, which is later than the request.
 - Entries of earlier leaders that end leases come before that first entry. They were applied already, or never will be. A lease
   that this leader is ending cannot be kept alive; it is either gone, or ended again a moment later.
@@ -19,6 +19,7 @@ docs/http-api.md#leases describes how late a lease may end.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from heapq import heapify, heappop, heappush
 from itertools import islice
 from typing import cast
@@ -46,6 +47,8 @@ LEASE_RETRY_SECONDS = 0.5
 _log = Logger()
 #: How many deadlines of revoked leases may accumulate before they are removed.
 _REVOKED_COUNT = 1_000
+#: With more leases than this, a check that has found nothing is not repeated within this time.
+_MANY_LEASES_COUNT, _CHECK_SECONDS = 1_000, 0.05
 
 
 class LeaseTimes(msgspec.Struct, frozen=True):
@@ -87,15 +90,29 @@ class _Leadership:
         self.earlier: Iterator[int] = iter(())
         #: `KeyValueStore.lease_changes_count` when the deadlines were last updated.
         self.changes_count = -1
-        #: When to retry after a failure.
+        #: The earliest time of the next check.
         self.not_before = 0.0
+
+    def is_running(self, lease: int) -> bool:
+        return lease in self.deadlines and lease not in self.ending
 
 
 class LeaseClock:
     """Ends expired leases while its node leads. Observes the node."""
 
-    def __init__(self, clock: IReactorTime, node: NodeService, store: Callable[[], KeyValueStore] | None = None) -> None:
-        """`store` returns the node's present store. Needed only if its state machine wraps the store."""
+    def __init__(
+        self,
+        clock: IReactorTime,
+        node: NodeService,
+        store: Callable[[], KeyValueStore] | None = None,
+        *,
+        after_renewals: Callable[[Callable[[], None]], None] = lambda function: function(),
+    ) -> None:
+        """`store` returns the node's present store. Needed only if its state machine wraps the store.
+
+        `after_renewals` calls a function when the keep-alives that wait in this node have reached `keep_alive`.
+        """
+        self._after_renewals = after_renewals
         self._clock = clock
         self._node = node
         self._store = store or (lambda: cast(KeyValueStore, node.state_machine))
@@ -143,7 +160,10 @@ class LeaseClock:
             request = _questions.decode(question)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             return fail(BadCommand(f"invalid lease request: {error}"))
-        arrived_at = self._clock.seconds()
+        arrived_at, leadership, lease = self._clock.seconds(), self._leadership, self._store().lease(request.lease)
+        if isinstance(request, _KeepAlive) and lease is not None and leadership and leadership.is_running(request.lease):
+            # The lease must not end during the round of heartbeats. To end later is always safe.
+            leadership.deadlines[request.lease] = arrived_at + lease.ttl_seconds
         return self._node.confirm_read(ReadLevel.LINEARIZABLE).addCallback(self._confirmed, request, arrived_at)
 
     def _confirmed(self, _: int, request: _Question, arrived_at: float) -> bytes | Deferred[bytes]:
@@ -261,6 +281,28 @@ class LeaseClock:
         leadership = self._leadership
         assert leadership is not None
         expired = self._take_expired(leadership)
+        if expired:
+            self._is_proposing = True
+            self._after_renewals(partial(self._end_unless_renewed, leadership, expired, self._clock.seconds()))
+            return
+        if (
+            len(leadership.due) > _MANY_LEASES_COUNT
+            and leadership.due[0][0] > self._clock.seconds()
+            and not self._store().ended_keys_count
+        ):
+            # Most deadlines have moved when they are due. With many leases, a turn of the reactor for each would add up.
+            leadership.not_before = self._clock.seconds() + _CHECK_SECONDS
+        self._end_unless_renewed(leadership, [], 0.0)
+
+    def _end_unless_renewed(self, leadership: _Leadership, leases: list[int], expired_at: float) -> None:
+        if leadership is not self._leadership:
+            return
+        self._is_proposing, expired = False, []
+        for lease in filter(leadership.deadlines.__contains__, leases):
+            if leadership.deadlines[lease] <= expired_at:
+                expired.append(lease)
+            else:
+                heappush(leadership.due, (leadership.deadlines[lease], lease))
         if expired or self._store().ended_keys_count:
             self._end(leadership, expired)
         else:

@@ -10,11 +10,15 @@ from pathlib import Path, PurePosixPath
 
 import msgspec
 
+from hraft import limits
+
 _MIB = 1024 * 1024
 #: A follower that receives a snapshot has two stores. The third share is for what the allocator cannot return.
 _STORE_COPIES_COUNT = 3
 #: The interpreter, and the history and the sessions of the store, whose limits are the same on all nodes.
 _FIXED_BYTES = 160 * _MIB
+#: Beyond the memory of a small node, there is one connection for each of these amounts.
+_SMALL_NODE_BYTES, _CONNECTION_BYTES = 1024 * _MIB, 64 * 1024
 
 
 class MemoryShares(msgspec.Struct, frozen=True):
@@ -40,6 +44,11 @@ class MemoryShares(msgspec.Struct, frozen=True):
     def buffer_bytes(self) -> int:
         """The requests and responses of all clients."""
         return self.memory_bytes // 12
+
+    @property
+    def connections_count(self) -> int:
+        """The connections of clients."""
+        return max(limits.HTTP_CONNECTIONS_LEAST_COUNT, (self.memory_bytes - _SMALL_NODE_BYTES) // _CONNECTION_BYTES)
 
 
 def memory_limit_bytes(root: Path = Path("/")) -> int:

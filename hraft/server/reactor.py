@@ -14,6 +14,9 @@ from twisted.logger import Logger
 #: The private parts of Twisted that are used. CONTRIBUTING.md lists those of all libraries.
 _PRIVATE_NAMES = ("_poller", "_selectables", "_doReadOrWrite", "_disconnectSelectable")
 
+#: Events of one turn. `poll` allocates room for them in each call, and for more it would map and unmap pages.
+_EVENTS_COUNT = 8192
+
 _log = Logger()
 
 
@@ -24,7 +27,7 @@ def dispatch_events_directly(reactor: Any) -> None:
     poll, selectables, readable = reactor._poller.poll, reactor._selectables, select.EPOLLIN
 
     def iterate(timeout_seconds: float | None) -> None:
-        for descriptor, event in poll(timeout_seconds, len(selectables)):
+        for descriptor, event in poll(timeout_seconds, _EVENTS_COUNT):
             selectable = selectables.get(descriptor)
             if selectable is None:  # An earlier event of this turn has removed it.
                 continue

@@ -88,12 +88,12 @@ class NodeCertificates:
 
     # --- connections -----------------------------------------------------------------------------
 
-    def under_http(self, factory: IProtocolFactory) -> IProtocolFactory:
-        """Return the factory for the HTTP port, with TLS if it is enabled."""
+    def under_http(self, factory: IProtocolFactory, is_busy: Callable[[], bool] = lambda: False) -> IProtocolFactory:
+        """Return the factory for the HTTP port, with TLS if it is enabled. Handshakes step back while it `is_busy`."""
         if self._http is None:
             return factory
         hint = http_hint("This port requires HTTPS. Use a URL that begins with https://")
-        return Secured(factory, self._http.server_context, self._reactor, answer_to_plain=hint)
+        return Secured(factory, self._http.server_context, self._reactor, answer_to_plain=hint, is_busy=is_busy)
 
     def under_peers(self, factory: IProtocolFactory, http_address: str) -> IProtocolFactory:
         """Return the factory for the Raft port, with TLS if it is enabled. HTTP clients are referred to `http_address`."""

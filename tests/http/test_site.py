@@ -10,6 +10,7 @@ import pytest
 
 from hraft import limits
 from hraft.http import http1
+from hraft.http.admission import KEPT_SECONDS, SERVED
 from hraft.http.http1 import (
     HTTP_CLOSE_TIMEOUT_SECONDS,
     HTTP_GRACE_SECONDS,
@@ -356,6 +357,7 @@ class ConnectionLimitTests(SiteTestCase):
         for other in others:
             other.send(post(b'{"a":"b"}'))
         late = self.served.connect()
+        late.send(get("/status"))
         self.assertEqual("not done", self.refused(503, "too_many_connections", late)["outcome"])
         self.assertFalse(late.is_closed, "it may have sent its request, and must read the answer before its connection is gone")
         late.send(post(b'{"late":"b"}'))
@@ -431,9 +433,9 @@ class ConnectionLimitTests(SiteTestCase):
         self.node.put(Set(b"k", b"x" * 70_000))
         self.client.transport.is_slow_to_send = True
         self.client.send(get("/key/k") + post(b'{"a":"b"}'))
-        self.served.connect().send(get("/status"))
-        self.served.connect().send(get("/status"))
-        self.clock.advance(1)
+        self.served.connect().send(get("/key/a"))
+        self.served.connect().send(get("/key/a"))
+        self.clock.advance(KEPT_SECONDS[SERVED])
         self.served.connect()
         self.assertIn(b"too_many_connections", self.client.received())
         self.assertEqual([], self.node.asked)
@@ -442,6 +444,7 @@ class ConnectionLimitTests(SiteTestCase):
         """Clients that connect in one turn of the reactor have perhaps asked, and it has not been read yet."""
         burst = [self.served.connect() for _ in range(4)]
         for client in burst[2:]:
+            client.send(get("/status"))
             self.assertEqual("not done", self.refused(503, "too_many_connections", client)["outcome"])
         for client in (self.client, *burst[:2]):
             client.send(get("/status"))
@@ -454,13 +457,13 @@ class ConnectionLimitTests(SiteTestCase):
         self.client.send(get("/key/k"))
         others = [self.served.connect() for _ in range(2)]
         for other in others:
-            other.send(get("/status"))
-        self.clock.advance(1)
+            other.send(get("/key/a"))
+        self.clock.advance(KEPT_SECONDS[SERVED])
         flood = [self.served.connect() for _ in range(limits.HTTP_REFUSED_COUNT + 20)]
         self.assertIn(b"too_many_connections", self.client.transport.value())
         self.assertEqual(limits.HTTP_REFUSED_COUNT + 3, len([client for client in self.served.clients if not client.is_closed]))
         self.assertTrue(self.client.transport.is_aborted, "it does not read")
-        self.assertEqual((True, False), (flood[1].is_closed, flood[1].transport.is_aborted), "it may have read it")
+        self.assertEqual({False}, {client.transport.is_aborted for client in flood if client.is_closed}, "they may have read it")
         self.assertFalse(flood[-1].is_closed)
 
     def test_refused_and_broken_connections_give_their_place_back(self) -> None:

@@ -14,6 +14,10 @@ tests:
       - {series: 'hraft_store_quota_bytes{job="hraft", cluster="bad", instance="b0"}', values: 100x30}
       - {series: 'hraft_store_granted_leases{job="hraft", cluster="good", instance="g0"}', values: 79999x30}
       - {series: 'hraft_store_granted_leases{job="hraft", cluster="bad", instance="b0"}', values: 80000x30}
+      - {series: 'hraft_http_connections{job="hraft", cluster="good", instance="g0"}', values: 59x30}
+      - {series: 'hraft_http_connections_limit{job="hraft", cluster="good", instance="g0"}', values: 100x30}
+      - {series: 'hraft_http_connections{job="hraft", cluster="bad", instance="b0"}', values: 60x30}
+      - {series: 'hraft_http_connections_limit{job="hraft", cluster="bad", instance="b0"}', values: 100x30}
       # One of two nodes is down, and the other one has a leader.
       - {series: 'up{job="hraft", cluster="degraded", instance="d0"}', values: 0x30}
       - {series: 'up{job="hraft", cluster="degraded", instance="d1"}', values: 1x30}
@@ -40,6 +44,11 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: bad, severity: warning}
             exp_annotations: {summary: "cluster bad: 80 % or more of all leases are in use, and each lock needs one", runbook: docs/errors.md#hraftleasesrunout}
+      - eval_time: 20m
+        alertname: HraftConnectionsRunOut
+        exp_alerts:
+          - exp_labels: {cluster: bad, instance: b0, job: hraft, severity: warning}
+            exp_annotations: {summary: "cluster bad: b0 uses 60 % or more of its connections", runbook: docs/operating.md#many-programs}
       - eval_time: 20m
         alertname: HraftStoreFillsUp
         exp_alerts:

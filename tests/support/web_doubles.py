@@ -513,7 +513,7 @@ class Served:
         before: Any = SimpleNamespace(cluster=b"")
         self.site = HttpSite(before, self.clock, connections_count)
         # Send all responses immediately, except in tests of the scheduler.
-        self.site.scheduler.immediate_count = sys.maxsize
+        self.site.scheduler.immediate_count = self.site.renewals.immediate_count = sys.maxsize
         #: `sources` are those of the metrics.
         self.api = node_api(told, self.site, leases=self.lease_clock, forward=forward, guard=guard, **sources)
         self.site.serve(self.api)

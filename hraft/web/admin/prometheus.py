@@ -318,6 +318,9 @@ METRICS: Final = (
         ("kind",),
     ),
     _gauge("hraft_http_connections", "Open client connections", lambda s: s.sources.site.connections_count),
+    _gauge(
+        "hraft_http_connections_limit", "Client connections that the node accepts", lambda s: s.sources.site.connections_limit
+    ),
     _counter(
         "hraft_http_refused_connections_total",
         "Client connections closed with an error: too many, too slow, too large or malformed requests",

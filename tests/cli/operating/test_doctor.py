@@ -214,6 +214,10 @@ class MachineTests(TestCase):
         self.assertEqual([], self.found(metrics={"hraft_store_granted_leases": 79_999.0}))
         self.assertEqual([(Level.WARNING, "leases", "n1")], self.found(metrics={"hraft_store_granted_leases": 80_000.0}))
 
+    def test_connections_that_run_out_are_reported(self) -> None:
+        for count, expected in ((590.0, []), (600.0, [(Level.WARNING, "connections", "n1")])):
+            self.assertEqual(expected, self.found(metrics={"hraft_http_connections": count, "hraft_http_connections_limit": 1e3}))
+
     def test_a_low_limit_of_open_files_is_reported(self) -> None:
         """Too low a limit, and one that is nearly reached."""
         self.assertEqual([(Level.WARNING, "open files", "n1")], self.found(metrics={"process_max_fds": 1024.0}))

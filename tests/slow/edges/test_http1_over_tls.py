@@ -6,6 +6,7 @@ And what only TLS can do wrong.
 from __future__ import annotations
 
 from unittest import TestCase
+from unittest.mock import patch
 
 from hraft import limits
 from hraft.http.http1 import HTTP_CLOSE_TIMEOUT_SECONDS, HTTP_GRACE_SECONDS, REFUSED_LINGER_SECONDS
@@ -73,7 +74,8 @@ class TlsAloneTests(TestCase):
     def test_a_refusal_before_the_handshake_is_delivered(self) -> None:
         """One client too many is refused under TLS, too: what is written before the handshake must not stop it."""
         served = Served(connections_count=0)
-        client = TlsClient(served.site)
+        with patch("hraft.http.site._GUESTS_COUNT", 0):
+            client = TlsClient(served.site)
         self.assertIn(b"too_many_connections", client.received())
         served.clock.advance(REFUSED_LINGER_SECONDS)
         self.assertTrue(client.is_closed)

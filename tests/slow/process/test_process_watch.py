@@ -15,7 +15,6 @@ from typing import Any
 
 import pytest
 
-from hraft import limits
 from hraft.server.process import allow_files
 from tests.support.processes import PATIENCE_SECONDS, Node, ProcessCluster, wait_until
 from tests.support.requirements import needs_program, require
@@ -143,7 +142,7 @@ def test_a_thousand_watchers(cluster: ProcessCluster) -> None:
     All receive events while the node accepts writes.
     """
     allow_files(WATCHERS_COUNT + 500)
-    require("open-files", resource.getrlimit(resource.RLIMIT_NOFILE)[1] >= limits.FILES_COUNT, "raise `ulimit -Hn`")
+    require("open-files", resource.getrlimit(resource.RLIMIT_NOFILE)[1] >= 2500, "raise `ulimit -Hn`")
     node = cluster.node().start().wait_until_started()
     waiting: dict[socket.socket, tuple[bytes, bytes]] = {}
     with selectors.DefaultSelector() as selector:

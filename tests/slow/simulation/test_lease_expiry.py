@@ -399,3 +399,18 @@ class StoppingTests(Case):
         cluster.until(lambda: stopping.is_done, "stopped")
         self.assertEqual((None, None), (clock._next_check, clock._leadership))
         cluster.crash("node0", power=False)
+
+
+class WaitingRenewalTests(Case):
+    def test_a_lease_does_not_end_while_its_renewal_waits_in_the_leader(self):
+        queue = []
+        self.cluster._node(self.leader).running.leases._after_renewals = queue.append
+        renewed, other = self.grant(1), self.grant(1, b"other")
+        self.cluster.until(lambda: queue, "the time is over")
+        self.cluster._node(self.leader).running.leases._after_renewals = lambda function: function()
+        renewal = self.ask(self.leader, renewed)
+        self.cluster._node(self.leader).running.process.callLater(0, queue.pop())  # Before the heartbeats are answered.
+        self.cluster.until(lambda: not self.lives(other), "the other lease ends")
+        self.assertGreater(renewal.result().remaining_seconds, 0)
+        self.assertTrue(self.lives(renewed))
+        self.cluster.until(lambda: not self.lives(renewed), "it ends later")

@@ -13,7 +13,7 @@ from hraft.cli.operating.doctor.findings import Finding, Level
 from hraft.cli.operating.doctor.looks import Look
 from hraft.cli.printing import mebibytes
 from hraft.errors import BadAddress
-from hraft.limits import DISK_RESERVE_BYTES, FILES_COUNT, LEASES_COUNT
+from hraft.limits import DISK_RESERVE_BYTES, FILES_COUNT, HTTP_CONNECTIONS_LEAST_COUNT, LEASES_COUNT, RESERVED_FILES_COUNT
 from hraft.net.addresses import is_loopback, parse_address
 from hraft.net.tls import CERTIFICATE_WARNING_SECONDS, renewal_advice
 
@@ -21,6 +21,8 @@ from hraft.net.tls import CERTIFICATE_WARNING_SECONDS, renewal_advice
 LOW_DISK_BYTES: Final = 10 * DISK_RESERVE_BYTES
 CLOCK_SECONDS: Final = 3.0
 _OPEN_SHARE: Final = 0.8
+#: Below this share, two of three nodes have room for the clients of the third, and watches are below their limit.
+_CONNECTIONS_SHARE: Final = 0.6
 #: The share of the quota, and of the leases, from which an alert fires, too.
 _QUOTA_SHARE: Final = 0.8
 _LABEL = re.compile(r'(\w+)=("(?:[^"\\]|\\.)*")')
@@ -36,8 +38,9 @@ def findings_of_machines(looks: Sequence[Look], has_login: bool, wall: Callable[
     found: list[Finding] = []
     for look in looks:
         if look.status:
-            for part in (_disk(look), _quota(look), _leases(look), _open_files(look), _clock(look), _certificates(look, wall())):
-                found += part
+            for check in (_disk, _quota, _leases, _open_files, _connections, _clock):
+                found += check(look)
+            found += _certificates(look, wall())
     return [*found, *_way(looks, has_login)]
 
 
@@ -87,11 +90,19 @@ def _open_files(look: Look) -> Iterator[Finding]:
     if most is None:
         return
     seen = f"{opened:.0f} of {most:.0f} file descriptors in use"
-    if most < FILES_COUNT or opened > _OPEN_SHARE * most:
+    if most < HTTP_CONNECTIONS_LEAST_COUNT + RESERVED_FILES_COUNT or opened > _OPEN_SHARE * most:
         advice = f"raise the limit (LimitNOFILE= in the unit, ulimit -n) to {FILES_COUNT} or more: docs/operating.md#open-files"
         yield Finding(Level.WARNING, "open files", look.name, seen=seen, advice=advice)
     else:
         yield Finding(Level.OK, "open files", look.name, seen=seen)
+
+
+def _connections(look: Look) -> Iterator[Finding]:
+    most, count = look.metrics.get("hraft_http_connections_limit"), look.metrics.get("hraft_http_connections", 0)
+    if most and count >= _CONNECTIONS_SHARE * most:
+        seen = f"{count:.0f} of {most:.0f} connections are in use, and the clients of a failed node would need more"
+        advice = "give the node more open files or memory, or add replicas: docs/operating.md#many-programs"
+        yield Finding(Level.WARNING, "connections", look.name, seen=seen, advice=advice)
 
 
 def _clock(look: Look) -> Iterator[Finding]:

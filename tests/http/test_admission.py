@@ -1,0 +1,121 @@
+"""Who comes first when a node is full or busy."""
+
+import pytest
+
+from hraft.http.admission import HOLDING, KEPT_SECONDS, RENEWAL, SERVED
+from hraft.http.http1 import GATHERING_COUNT, GUEST_SECONDS, HttpConnection
+from hraft.http.memory import UNCOUNTED_BYTES
+from hraft.http.site import connections_count
+from hraft.http.turns import GATHER_SECONDS
+from hraft.kv.commands import GrantLease
+from hraft.server.memory_limit import MemoryShares
+from tests.support.web_doubles import Served
+
+READ = b"GET /key/a HTTP/1.1\r\nHost: localhost\r\n\r\n"
+
+
+def renewal(served):
+    served.node.put(GrantLease(60))
+    lease = served.node.state_machine.leases_after(0)[-1]
+    return b"POST /v1/leases/%d/keepalive HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n" % lease
+
+
+def ask(served, request):
+    client = served.connect()
+    client.send(request)
+    return client, client.received()
+
+
+@pytest.mark.parametrize("standing", [SERVED, HOLDING])
+def test_a_client_keeps_its_place_for_a_time(standing):
+    served = Served(connections_count=1)
+    first, _ = ask(served, renewal(served) if standing is HOLDING else READ)
+    served.clock.advance(KEPT_SECONDS[standing] - 1)
+    refusal = ask(served, READ)[1]
+    assert b"too_many_connections" in refusal
+    assert b"Retry-After: 1" in refusal
+    assert first.received() == b""
+    served.clock.advance(1)
+    assert b"200 OK" in ask(served, READ)[1]
+    assert b"too_many_connections" in first.received()
+
+
+def test_a_full_node_serves_one_renewal_or_check_on_a_new_connection():
+    served = Served(connections_count=1)
+    ask(served, READ)
+    for request in (renewal(served), READ.replace(b"/key/a", b"/livez"), READ.replace(b"/key/a", b"/metrics")):
+        guest, response = ask(served, request + READ)
+        assert response.count(b"HTTP/1.1 ") == response.count(b"HTTP/1.1 200 OK") == 1
+        assert guest.is_closed
+
+
+@pytest.mark.parametrize("start", [b"", b"GET /livez HTTP/1.1\r\n"])
+def test_a_guest_cannot_stay(start):
+    served = Served(connections_count=1)
+    ask(served, READ)
+    guest = served.connect()
+    if start:
+        guest.send(start)
+    served.clock.advance(GUEST_SECONDS)
+    assert b"too_many_connections" in guest.received()
+
+
+def test_a_newcomer_does_not_look_at_all_connections(monkeypatch):
+    served, looks, turn = Served(connections_count=200), [], HttpConnection.turn.fget
+    for _ in range(201):
+        ask(served, READ)
+    monkeypatch.setattr(HttpConnection, "turn", property(lambda connection: looks.append(1) or turn(connection)))
+    for _ in range(10):
+        ask(served, READ)
+    assert len(looks) <= 20
+
+
+def test_a_renewal_overtakes_waiting_requests():
+    served = Served()
+    served.site.scheduler.spend(1)
+    assert ask(served, READ)[1] == b""
+    assert b"200 OK" in ask(served, renewal(served))[1]
+
+
+def test_the_end_of_leases_waits_for_the_queue_of_renewals():
+    served, seen = Served(), []
+    served.site.after_renewals(lambda: seen.append(client.received()))
+    served.site.renewals.spend(1)
+    client, response = ask(served, renewal(served))
+    served.clock.advance(0)
+    assert response == b""
+    assert b"200 OK" in seen[0]
+
+
+def test_only_a_batch_of_renewals_comes_first():
+    assert RENEWAL.match(b"POST /v1/batch HTTP/1.1\r\nHost: a\r\nPriority: u=0\r\n")
+    assert not RENEWAL.match(b"POST /v1/batch HTTP/1.1\r\nHost: a\r\n")
+    assert not RENEWAL.match(b"POST /v1/leases HTTP/1.1\r\n")
+
+
+def test_the_limit_follows_the_files_and_the_memory():
+    assert connections_count(20_000) >= 16_000
+    assert [MemoryShares(mib << 20).connections_count for mib in (256, 1024, 2040)] == [2048, 2048, 16_256]
+
+
+def test_with_many_connections_smaller_requests_count_for_the_memory():
+    served = Served()
+    client, memory = served.connect(), served.site.memory
+    memory.share_among(16_000)
+    client.send(
+        b"PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n" % (UNCOUNTED_BYTES // 2) + b"x" * 20_000
+    )
+    assert memory.used_bytes >= 20_000
+
+
+def test_among_many_clients_only_regular_renewals_wait_for_others():
+    served = Served()
+    request, client = renewal(served), [ask(served, READ)[0] for _ in range(GATHERING_COUNT)][-1]
+    served.clock.advance(5)
+    client.send(request)
+    served.clock.advance(0)
+    assert client.received() == b""
+    served.clock.advance(GATHER_SECONDS)
+    assert b"200 OK" in client.received()
+    client.send(request)
+    assert b"200 OK" in client.received()
