@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Coroutine
 from random import Random
 from typing import Any, TypeVar
@@ -22,7 +23,11 @@ def client_on(cluster: FakeCluster, endpoints: Any = None, **options: Any) -> Cl
     http_client = HTTPClient(cluster, data_to_body_producer=RequestBody)
     driver = TwistedDriver(cluster.clock, http_client, seconds=cluster.clock.seconds, chance=Random(1).random)
     client = Client(driver, cluster.endpoints if endpoints is None else endpoints, **options)
-    client._caller.endpoints._first = 0
+    caller = client._caller
+    caller.endpoints._order = caller.endpoints.urls
+    caller.endpoints._written_at = deque(maxlen=1)  # It looks for the leader from its first write on.
+    caller.scope.phase = 0.0
+    caller._ask_for_cluster = cluster.on_the_side(caller._ask_for_cluster)
     client._caller.batches.alone_count = float("inf")  # Each fault of the cluster is for one request.
     return client
 

@@ -27,7 +27,7 @@ class CredentialTests(ClientTestCase):
     def test_each_request_has_credentials(self) -> None:
         """Reads, writes, sessions and watches have the header, also after a redirect to the leader."""
         client = self.new_client(credentials=TOKEN)
-        client._caller.endpoints._first = 1
+        client._caller.endpoints.prefer(client._caller.endpoints.urls[1])
         self.done(client.put("a", "1"))
         self.done(client.get("a"))
         self.done(client.lease(5))

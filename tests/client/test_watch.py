@@ -195,7 +195,7 @@ class WatchTests(ClientTestCase):
         beginning = self.begin(self.client.watch("a").__aenter__())
         beginning.cancel()
         self.failureResultOf(beginning, CancelledError)
-        self.assertEqual(({}, {}), (self.client._scope._stops, self.client._caller.on_timeout))
+        self.assertEqual(({}, {}), (self.client._scope._stops, self.client._caller.probes.watches))
 
     def test_a_reader_with_short_timeouts(self) -> None:
         """A reader that waits for a moment each time does not start the pause between two connections anew."""

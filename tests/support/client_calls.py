@@ -14,7 +14,7 @@ from tests.support.fake_cluster import FakeCluster
 def client_of(cluster: FakeCluster, first: int = 0, **options: Any) -> TwistedClient:
     """Return a client that tries the node number `first` first."""
     client = client_on(cluster, **options)
-    client._caller.endpoints._first = first
+    client._caller.endpoints._order = (*cluster.nodes[first:], *cluster.nodes[:first])
     return client
 
 

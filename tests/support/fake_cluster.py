@@ -276,6 +276,20 @@ class FakeCluster:
 
     # --- requests --------------------------------------------------------------------------------
 
+    _is_on_the_side = False
+
+    def on_the_side(self, ask):
+        """Wrap a function whose request is answered like a health check: it is not recorded, and takes no fault."""
+
+        async def wrapper(*arguments, **options):
+            self._is_on_the_side = True
+            try:
+                return await ask(*arguments, **options)
+            finally:
+                self._is_on_the_side = False
+
+        return wrapper
+
     def request(self, method: bytes, uri: bytes, headers: Headers | None = None, body_producer: Any = None) -> Deferred[Any]:
         url = urlsplit(uri.decode("ascii"))
         query = {
@@ -289,7 +303,8 @@ class FakeCluster:
         received = ReceivedRequest(node, method.decode(), url.path, query, sent, taken.value(), url.query)
         if received.node in self.down or received.node not in self.nodes:
             return fail(ConnectError(string="refused"))
-        if received.path == "/livez":
+        is_on_the_side, self._is_on_the_side = self._is_on_the_side, False
+        if is_on_the_side or received.path in ("/livez", "/readyz/quorum"):
             if received.node in self.stopped:
                 return Deferred(lambda it: it.errback(ResponseNeverReceived([Failure(CancelledError())])))
             return succeed(Response(200, b"ok\n", self._cluster_header(received)))

@@ -15,6 +15,7 @@ from twisted.web.resource import Resource
 from hraft import TwistedClient
 from hraft.client.client import Client
 from hraft.client.errors import ConditionFailed, LeaseNotFound, Refused
+from hraft.client.routing import endpoints
 from hraft.client.transactions import Compare, Delete, Get, Increment, Put
 from hraft.kv import commands
 from hraft.kv.commands import CloseSession
@@ -199,6 +200,7 @@ class ClientAndWebTests(SynchronousTestCase):
 
     def test_the_leader_elsewhere(self) -> None:
         """Its address is looked for, and where there is none the node forwards."""
+        self.patch(endpoints, "FREQUENT_WRITES_COUNT", 1)
         self.node.leads = False
         self.node.known_leader = FakeLeaderHint()
         client = self.new_client(idempotent=False)

@@ -6,11 +6,13 @@ import asyncio
 import random
 import sys
 import time
+from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from functools import lru_cache, partial
+from contextvars import ContextVar
+from functools import partial
 from typing import Any, TypeAlias, TypeVar
-from weakref import WeakSet
+from weakref import WeakKeyDictionary
 
 import aiohttp
 from yarl import URL
@@ -25,10 +27,13 @@ from hraft.client.drivers.interface import (
     IDLE_SECONDS,
     INCOMPLETE,
     NOT_HTTP,
+    OWN_CONNECTION,
     BackgroundTask,
     Disk,
     Ending,
+    NoResponse,
     NotSent,
+    Patience,
     ResponseLost,
     ResponseStream,
     Task,
@@ -41,15 +46,15 @@ from hraft.client.drivers.tls import TlsFiles
 
 # Before Python 3.12, asyncio.wait_for loses a cancellation that arrives together with the result.
 if sys.version_info >= (3, 11):
-    timeout: Callable[[float], AbstractAsyncContextManager[Any]] = asyncio.timeout
+    timeout: Callable[[float | None], AbstractAsyncContextManager[Any]] = asyncio.timeout
 
-    def _corrected_timeout(seconds: float) -> AbstractAsyncContextManager[Any]:
+    def _corrected_timeout(seconds: float | None) -> AbstractAsyncContextManager[Any]:
         """Work around cpython#102780: in a task that was cancelled earlier, timeouts raise CancelledError, also aiohttp's."""
         task = asyncio.current_task()
         return _timeout_after_cancellation(task, seconds) if task and task.cancelling() else asyncio.timeout(seconds)
 
     @asynccontextmanager
-    async def _timeout_after_cancellation(task: asyncio.Task[object], seconds: float) -> AsyncIterator[Any]:
+    async def _timeout_after_cancellation(task: asyncio.Task[object], seconds: float | None) -> AsyncIterator[Any]:
         cancellations_count = task.cancelling()
         try:
             async with asyncio.timeout(seconds) as timer:
@@ -70,6 +75,10 @@ _Sessions: TypeAlias = "AsyncGenerator[aiohttp.ClientSession, None]"
 #: asyncio reads into a new buffer of 256 KiB. From 128 KiB on, glibc maps and unmaps memory for it, which costs three system
 #: calls and a page fault for each response.
 _READ_BYTES = 64 * 1024
+#: aiohttp's timeout for a connection includes the look-up and the TLS handshake.
+_NO_TIMEOUT, _CONNECT_TIMEOUT = (aiohttp.ClientTimeout(total=None, connect=each) for each in (None, CONNECT_TIMEOUT_SECONDS))
+#: Whether the present request of a task was stopped before it had a connection.
+_was_connecting: ContextVar[bool] = ContextVar("hraft was connecting")
 
 
 class AsyncioDriver:
@@ -124,20 +133,30 @@ class AsyncioDriver:
         body: bytes | None,
         timeout_seconds: float,
         scope: Ending = ENDLESS,
+        patience: Patience | None = None,
     ) -> ResponseStream:
         loop = _loop_of_task()
         session = self._sessions[loop][0] if loop in self._sessions else await self._new_session(loop)
+        context = self._files.context() if url.startswith("https:") else None
         request = session.request(
             method,
             URL(url, encoded=True),
             headers=headers,
             data=body,
             allow_redirects=False,
-            ssl=self._files.context() if url.startswith("https:") else True,
-            # Less than the whole timeout, to tell an unreachable node from one that does not respond. It includes DNS.
-            timeout=_connect_timeout(min(CONNECT_TIMEOUT_SECONDS, int(timeout_seconds * 900 + 1) / 1000)),
+            ssl=context or True,
+            timeout=_NO_TIMEOUT if patience else _CONNECT_TIMEOUT,
         )
-        sender, is_stopped = asyncio.current_task(loop), False
+        sender, is_stopped, waited_seconds = asyncio.current_task(loop), False, 0.0
+        next_look: asyncio.TimerHandle
+
+        def look(seconds: float) -> None:
+            nonlocal next_look, waited_seconds
+            if patience and (more_seconds := patience()):
+                next_look = loop.call_later(more_seconds, look, seconds + more_seconds)
+            else:
+                waited_seconds = seconds
+                expire()
 
         def stop() -> None:
             with suppress(RuntimeError):  # The loop is closed.
@@ -149,18 +168,19 @@ class AsyncioDriver:
                 return
             is_stopped = True
             if sys.version_info >= (3, 11):
-                with suppress(RuntimeError):  # It has expired by itself.
-                    timer.reschedule(0)
+                timer.reschedule(0)
             else:  # async_timeout would cancel the task that changes its deadline.
                 sender.cancel()
 
+        _was_connecting.set(False)
+        next_look = loop.call_later(timeout_seconds, look, timeout_seconds)
         try:
-            async with timeout(timeout_seconds) as timer:
+            async with timeout(None) as timer:
                 scope.add(stop)
                 return _ResponseStream(await request, loop, self._reading)
         except asyncio.CancelledError:
             if is_stopped and sys.version_info < (3, 11):
-                raise ResponseLost(ENDED) from None
+                raise _stopped(waited_seconds) from None
             # Closing a session cancels its look-ups. Python 3.10 cannot tell that from a cancellation of the task.
             if sys.version_info >= (3, 11) and session.closed and (task := asyncio.current_task()) and not task.cancelling():
                 raise ResponseLost(ENDED) from None
@@ -168,21 +188,24 @@ class AsyncioDriver:
         except aiohttp.ConnectionTimeoutError as error:
             raise NotSent(CONNECT_TIMEOUT, has_timed_out=True) from error
         except asyncio.TimeoutError as error:
-            raise ResponseLost(response_timeout(timeout_seconds), has_timed_out=True) from error
+            raise _stopped(waited_seconds if is_stopped else timeout_seconds) from error
         except aiohttp.ClientConnectorError as error:
-            raise NotSent(reason_of(error.__cause__ or error)) from error
+            if not self._files.offers_more_after(error.__cause__, context):
+                raise NotSent(reason_of(error.__cause__ or error)) from error
         except aiohttp.ClientResponseError as error:
             raise ResponseLost(NOT_HTTP) from error
         except aiohttp.ClientError as error:
             raise ResponseLost(reason_of(error)) from error
         finally:
-            sender = None
+            sender = look = None  # type: ignore[assignment]  # It refers to itself.
+            next_look.cancel()
             scope.discard(stop)
+        return await self.send(method, url, headers, body, max(0.001, next_look.when() - loop.time()), scope, patience)
 
-    def close_idle_connections(self) -> None:
+    def close_idle_connections(self, url: str | None = None) -> None:
         for loop, (session, _) in tuple(self._sessions.items()):
             if isinstance(session.connector, _Connector):
-                _call_in(loop, session.connector.close_idle_connections)
+                _call_in(loop, partial(session.connector.close_idle_connections, url))
 
     async def close(self) -> None:
         loop, tasks = _running_loop(), [running for running, task in self._tasks.copy().items() if not task.is_spared]
@@ -220,6 +243,7 @@ class AsyncioDriver:
             connector=_Connector(limit=0, keepalive_timeout=IDLE_SECONDS, ttl_dns_cache=0),
             cookie_jar=aiohttp.DummyCookieJar(),
             middlewares=(_send_once,),
+            request_class=_Request,
         )
         try:
             yield session
@@ -231,31 +255,50 @@ class AsyncioDriver:
                     stream.close()
 
 
+class _Request(aiohttp.ClientRequest):
+    @property
+    def connection_key(self) -> Any:
+        """With another key, a request finds none of the idle connections."""
+        key = super().connection_key
+        return key._replace(proxy_headers_hash=0) if self.headers.get(OWN_CONNECTION[0]) == OWN_CONNECTION[1] else key
+
+
 class _Connector(aiohttp.TCPConnector):
     """Makes connections that read at most `_READ_BYTES` at a time, and can close the idle ones, which aiohttp does not offer."""
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
-        self._idle: WeakSet[Any] = WeakSet()
+        self._idle: WeakKeyDictionary[Any, URL] = WeakKeyDictionary()
 
-    def close_idle_connections(self) -> None:
-        for protocol in tuple(self._idle):
-            if protocol.transport is not None:
-                protocol.transport.abort()  # TLS would wait for the other end.
-        self._idle.clear()
+    def close_idle_connections(self, url: str | None = None) -> None:
+        for protocol, last_url in tuple(self._idle.items()):
+            if url is None or last_url.origin() == URL(url, encoded=True).origin():
+                del self._idle[protocol]
+                if protocol.transport is not None:
+                    protocol.transport.abort()  # TLS would wait for the other end.
 
-    async def connect(self, *arguments: Any, **options: Any) -> aiohttp.connector.Connection:
-        connection = await super().connect(*arguments, **options)
-        self._idle.discard(connection.protocol)
-        connection.add_callback(partial(self._idle.add, connection.protocol))
+    async def connect(self, req: aiohttp.ClientRequest, *arguments: Any, **options: Any) -> aiohttp.connector.Connection:
+        """Take the newest idle connection. With the oldest, all would stay in use, even if one is enough."""
+        if isinstance(idle := getattr(self, "_conns", {}).get(req.connection_key), deque):
+            idle.rotate()
+        try:
+            connection = await super().connect(req, *arguments, **options)
+        except asyncio.CancelledError:
+            _was_connecting.set(True)
+            raise
+        self._idle.pop(connection.protocol, None)
+        connection.add_callback(partial(self._idle.__setitem__, connection.protocol, req.url))
         if hasattr(connection.transport, "max_size"):  # Only asyncio's own transports have it.
             connection.transport.max_size = _READ_BYTES  # type: ignore[union-attr]
         return connection
 
 
-@lru_cache(16)
-def _connect_timeout(seconds: float) -> aiohttp.ClientTimeout:
-    return aiohttp.ClientTimeout(total=None, connect=seconds)
+def _stopped(waited_seconds: float) -> NoResponse:
+    """Return the error of a request that has timed out after so long, or with 0, whose scope has ended."""
+    kind = NotSent if _was_connecting.get() else ResponseLost
+    if not waited_seconds:
+        return kind(ENDED)
+    return kind(CONNECT_TIMEOUT if kind is NotSent else response_timeout(waited_seconds), has_timed_out=True)
 
 
 def _loop_of_task() -> asyncio.AbstractEventLoop:

@@ -24,6 +24,7 @@ import time
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
+from math import inf
 from time import sleep
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
@@ -41,12 +42,14 @@ from hraft.client.drivers.interface import (
     INCOMPLETE,
     LONGEST_WAIT_SECONDS,
     NOT_HTTP,
+    OWN_CONNECTION,
     BackgroundTask,
     Disk,
     Ending,
     NoResponse,
     NoThread,
     NotSent,
+    Patience,
     ResponseLost,
     ResponseStream,
     is_refused_by_tls,
@@ -58,6 +61,7 @@ from hraft.client.drivers.tls import TlsFiles
 from hraft.client.errors import ClientError
 
 _PIECE_BYTES = 64 * 1024
+_HEADERS_SECONDS = 0.5
 #: How long the exit waits for clean-up that a signal handler has left to a greenlet.
 _CLEAN_UP_SECONDS = 5.0
 _NO_DELAY = nullcontext()
@@ -206,18 +210,19 @@ class BlockingDriver:
         body: bytes | None,
         timeout_seconds: float,
         scope: Ending = ENDLESS,
+        patience: Patience | None = None,
     ) -> ResponseStream:
         parts = urlsplit(url)
         origin = f"{parts.scheme}://{parts.netloc}"
-        idle = self._idle_connection(origin)
-        connection = idle or self._connect(parts.scheme, parts.netloc, timeout_seconds, scope)
+        idle = None if OWN_CONNECTION in headers.items() else self._idle_connection(origin)
+        connection = idle or self._connect(parts.scheme, parts.netloc, timeout_seconds, scope, patience)
         stream = _ResponseStream(self, origin, connection)
         self._streams[id(stream)] = ref(stream)
         try:
             scope.add(stream.close)
             # With TLS 1.3, the end of the handshake arrives with the first response.
             with delaying_forks(NETWORK_SECONDS) if idle is None and parts.scheme == "https" else _NO_DELAY:
-                stream.send(method, url[len(origin) :], headers, body, timeout_seconds)
+                stream.send(method, url[len(origin) :], headers, body, timeout_seconds, patience)
         finally:
             scope.discard(stream.close)
         return stream
@@ -228,10 +233,10 @@ class BlockingDriver:
                 stream.close()
         self.close_idle_connections()
 
-    def close_idle_connections(self) -> None:
-        for connections in tuple(self._idle.values()):
+    def close_idle_connections(self, url: str | None = None) -> None:
+        for origin, connections in tuple(self._idle.items()):
             with suppress(IndexError):  # One at a time, because other threads take them, too.
-                while True:
+                while url is None or f"{url}/".startswith(f"{origin}/"):
                     connections.pop()[0].close()
 
     def forget(self, stream: _ResponseStream) -> bool:
@@ -256,15 +261,18 @@ class BlockingDriver:
             connection.close()
         return None
 
-    def _connect(self, scheme: str, netloc: str, timeout_seconds: float, scope: Ending) -> http.client.HTTPConnection:
+    def _connect(
+        self, scheme: str, netloc: str, timeout_seconds: float, scope: Ending, patience: Patience | None
+    ) -> http.client.HTTPConnection:
         seconds = min(CONNECT_TIMEOUT_SECONDS, timeout_seconds)
         connection = (
             http.client.HTTPSConnection(netloc, timeout=seconds, context=self._files.context())
             if scheme == "https"
             else http.client.HTTPConnection(netloc, timeout=seconds)
         )
+        connection.response_class = _Response
         connection.auto_open = 0  # It would connect again by itself if another thread closes it.
-        expires_at = self.seconds() + seconds
+        expires_at, context = self.seconds() + seconds, None
         try:
             connection.sock = self._open_socket(connection.host, connection.port, expires_at, scope)
             if scheme == "https":  # Certificates have names without the dot of the root.
@@ -273,13 +281,17 @@ class BlockingDriver:
                     connection.sock = context.wrap_socket(
                         connection.sock, server_hostname=connection.host.rstrip("."), do_handshake_on_connect=False
                     )
-                    _set_up(connection.sock, connection.sock.do_handshake, scope)
+                    expires_at = inf  # From here on, a TimeoutError is one of the program.
+                    handshake = partial(_patiently, connection.sock, connection.sock.do_handshake, patience, NotSent)
+                    _set_up(connection.sock, handshake, scope)
         except BaseException as error:
             connection.close()
             if not _is_network_error(error, expires_at):
                 raise
             if isinstance(error, TimeoutError):
                 raise NotSent(CONNECT_TIMEOUT, has_timed_out=True) from error
+            if self._files.offers_more_after(error, context):
+                return self._connect(scheme, netloc, timeout_seconds, scope, patience)
             raise NotSent(reason_of(error)) from error
         return connection
 
@@ -341,6 +353,22 @@ def _set_up(opened: socket.socket, step: Callable[[], object], scope: Ending) ->
         scope.discard(stop)
     if stops:
         raise NotSent(ENDED)
+
+
+def _patiently(opened: socket.socket, step: Callable[[], T], patience: Patience | None, kind: type[NoResponse]) -> T:
+    """Repeat a step that waits for a socket after each timeout, while there is patience. Then raise this kind of error."""
+    seconds = waited_seconds = opened.gettimeout() or 0.0
+    while True:
+        expires_at = monotonic_seconds() + seconds
+        try:
+            return step()
+        except TimeoutError as error:
+            if not _is_network_error(error, expires_at) or error.errno is not None:
+                raise
+        if not (patience and (seconds := patience())):
+            raise kind(CONNECT_TIMEOUT if kind is NotSent else response_timeout(waited_seconds), has_timed_out=True)
+        waited_seconds += seconds
+        opened.settimeout(seconds)
 
 
 def _shut_down(opened: socket.socket) -> None:
@@ -431,6 +459,20 @@ def _is_network_error(error: BaseException, expires_at: float) -> bool:
     return isinstance(error, OSError | http.client.HTTPException)
 
 
+class _Response(http.client.HTTPResponse):
+    """The short timeouts of `_patiently` are only for the first byte. Within the headers, one would lose what was read."""
+
+    def __init__(self, sock: socket.socket, *arguments: Any, **options: Any) -> None:
+        super().__init__(sock, *arguments, **options)
+        self._socket = sock
+
+    def begin(self) -> None:
+        if (self._socket.gettimeout() or inf) < _HEADERS_SECONDS:
+            self.fp.peek(1)
+            self._socket.settimeout(_HEADERS_SECONDS)
+        super().begin()
+
+
 class _ResponseStream:
     """See `hraft.client.drivers.interface.ResponseStream`."""
 
@@ -447,7 +489,15 @@ class _ResponseStream:
         self._ends: list[bool] = []
         self._is_in_use = False
 
-    def send(self, method: str, target: str, headers: Mapping[str, str], body: bytes | None, timeout_seconds: float) -> None:
+    def send(
+        self,
+        method: str,
+        target: str,
+        headers: Mapping[str, str],
+        body: bytes | None,
+        timeout_seconds: float,
+        patience: Patience | None,
+    ) -> None:
         """Send the request, and wait for the headers of the response."""
         timeout = response_timeout(timeout_seconds)
         with self._errors(timeout, timeout_seconds, NotSent):  # A node ignores a request without its end.
@@ -457,8 +507,8 @@ class _ResponseStream:
             except (ssl.SSLError, ConnectionError):
                 self._socket.recv(1)  # Raises the reason if the node has sent one, for example that it requires a certificate.
                 raise
-        with self._errors(timeout, timeout_seconds):
-            self._response = self.connection.getresponse()
+        with self._errors(timeout, inf):
+            self._response = _patiently(self._socket, self.connection.getresponse, patience, ResponseLost)
         self.status = self._response.status
         self.headers = {name.lower(): value for name, value in self._response.headers.raw_items()}
 

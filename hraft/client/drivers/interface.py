@@ -25,6 +25,8 @@ CONNECT_TIMEOUT_SECONDS = 3.0
 IDLE_SECONDS = limits.IDLE_CONNECTION_TIMEOUT_SECONDS / 2
 #: The timeouts of the operating system cannot be infinite, so a longer wait takes several of these.
 LONGEST_WAIT_SECONDS = 86_400.0
+#: A request with this header takes no idle connection. If a watch did, the next renewal would have to wait for a handshake.
+OWN_CONNECTION = ("Connection", "close")
 
 
 def monotonic_seconds() -> float:
@@ -72,6 +74,8 @@ class _Endless:
 
 
 ENDLESS: Ending = _Endless()
+#: Called when a wait has reached its timeout. Returns for how many seconds it goes on, or 0.
+Patience: TypeAlias = Callable[[], float]
 
 
 class Latch(Protocol):
@@ -174,15 +178,17 @@ class Driver(Protocol):
         body: bytes | None,
         timeout_seconds: float,
         scope: Ending = ENDLESS,
+        patience: Patience | None = None,
     ) -> ResponseStream:
         """Send an HTTP request once, and return the response when its headers have arrived.
 
         `url` is percent-encoded and must not be normalized, because keys can contain any bytes. Redirects are not followed.
-        Raises NotSent or ResponseLost, at the latest when the scope ends.
+        Raises NotSent or ResponseLost, at the latest when the scope ends. `patience` extends the waits in which the node has
+        work to do: for the TLS handshake, and for the response.
         """
 
-    def close_idle_connections(self) -> None:
-        """Let the next request to any address open a new connection, and look up its name again."""
+    def close_idle_connections(self, url: str | None = None) -> None:
+        """Let the next request to the address of this URL, or to any, open a new connection, and look up its name again."""
 
     async def close(self) -> None:
         """Stop the background tasks, and close all connections."""

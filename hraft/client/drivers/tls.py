@@ -15,6 +15,9 @@ from hraft.net.secrets import stamp_of_file
 
 #: The names of the files in error messages.
 LABELS = ("cert", "key", "cacert")
+#: With Debian's OpenSSL 3.0, a handshake can cost a client three times as much with X25519 as with P-256. Python can only offer
+#: one curve or all. Later versions are fast, and their defaults include stronger key exchanges.
+_HAS_SLOW_DEFAULT_CURVE = ssl.OPENSSL_VERSION.startswith("OpenSSL 3.0.")
 
 
 class TlsFiles:
@@ -34,6 +37,7 @@ class TlsFiles:
         if (self.cert is None) != (self.key is None):
             raise CertificateUnusable("cert and key are used together: pass both, or neither")
         self._loaded: tuple[object, ssl.SSLContext] | None = None
+        self._has_one_curve = _HAS_SLOW_DEFAULT_CURVE
 
     def check(self) -> None:
         """Load the files, if there are any. Raises CertificateUnusable."""
@@ -46,15 +50,31 @@ class TlsFiles:
         If renewed files cannot be loaded, this is still the previous context. A certificate and its key are seldom replaced at
         the same moment.
         """
-        stamps = tuple(stamp_of_file(path) for path in (self.cacert, self.cert, self.key) if path is not None)
+        has_one_curve = self._has_one_curve
+        stamps = (has_one_curve, *(stamp_of_file(path) for path in (self.cacert, self.cert, self.key) if path is not None))
         if self._loaded is None or self._loaded[0] != stamps:
             try:
                 with delaying_forks():
-                    self._loaded = stamps, self._load()
+                    context = self._load()
+                    if has_one_curve:
+                        context.set_ecdh_curve("prime256v1")
+                    self._loaded = stamps, context
             except CertificateUnusable:
                 if self._loaded is None:
                     raise
         return self._loaded[1]
+
+    def offers_more_after(self, error: BaseException | None, context: object) -> bool:
+        """Return whether a handshake that has failed with this context should be repeated: a proxy may need another curve."""
+        if not isinstance(context, ssl.SSLContext) or isinstance(error, ssl.CertificateError):
+            return False
+        if isinstance(error, ConnectionResetError | ssl.SSLEOFError):  # Not all send an alert, but a busy node closes, too.
+            if context.session_stats()["connect_good"]:
+                return False
+        elif not isinstance(error, ssl.SSLError):
+            return False
+        self._has_one_curve = False
+        return self.context() is not context
 
     def _load(self, wall_clock: Callable[[], float] = time.time) -> ssl.SSLContext:
         chain: list[str] = []

@@ -37,12 +37,14 @@ from hraft.client.drivers.interface import (
     IDLE_SECONDS,
     INCOMPLETE,
     NOT_HTTP,
+    OWN_CONNECTION,
     UNKNOWN_HOST,
     BackgroundTask,
     Disk,
     Ending,
     NoResponse,
     NotSent,
+    Patience,
     ResponseLost,
     ResponseStream,
     Task,
@@ -66,9 +68,22 @@ _CONNECTIONS_COUNT = 256
 _UNREAD_BYTES = 1024 * 1024
 
 
+class _Pool(web.HTTPConnectionPool):
+    """Takes the newest idle connection. With the oldest, all would stay in use, even if one is enough."""
+
+    #: Whether the next request gets a new connection.
+    is_bypassed = False
+
+    def getConnection(self, key: object, endpoint: IStreamClientEndpoint) -> Any:
+        key = (key, OWN_CONNECTION) if self.is_bypassed else key
+        if idle := self._connections.get(key):
+            idle.insert(0, idle.pop())
+        return super().getConnection(key, endpoint)
+
+
 def pooled_http_client(reactor: Any, files: TlsFiles) -> tuple[HTTPClient, web.HTTPConnectionPool]:
     """Return an HTTP client that keeps its connections, and the pool of these. Raises CertificateUnusable."""
-    pool = web.HTTPConnectionPool(reactor, persistent=True)
+    pool = _Pool(reactor, persistent=True)  # type: ignore[no-untyped-call]
     # Twisted would retry a DELETE by itself if a persistent connection breaks, although it may have been executed.
     pool.retryAutomatically = False
     pool.maxPersistentPerHost = _CONNECTIONS_COUNT
@@ -148,12 +163,15 @@ class TwistedDriver:
             self._due.append(timer)
             if len(self._due) > 1:
                 return
-            while self._due:
-                if (due := self._due[0]).active():
-                    function, arguments = due.func, due.args
-                    due.cancel()
-                    function(*arguments)
-                self._due.popleft()
+            try:
+                while self._due:
+                    if (due := self._due[0]).active():
+                        function, arguments = due.func, due.args
+                        due.cancel()
+                        function(*arguments)
+                    self._due.popleft()
+            finally:
+                self._due.clear()
 
     def _begin(self, task: Task) -> None:
         if (timer := self._scheduled.pop(task)).active():
@@ -198,10 +216,13 @@ class TwistedDriver:
         body: bytes | None,
         timeout_seconds: float,
         scope: Ending = ENDLESS,
+        patience: Patience | None = None,
     ) -> ResponseStream:
         runs_here = self._reactor.running and isInIOThread() if hasattr(self._reactor, "running") else True
         if in_asyncio_task() and not runs_here:
             raise RuntimeError("TwistedClient needs a reactor that runs in this thread, which runs asyncio: use AsyncioClient")
+        if isinstance(self._pool, _Pool):
+            self._pool.is_bypassed = OWN_CONNECTION in headers.items()
         requested = self._http_client.request(
             method,
             _Url.from_text(url),
@@ -220,14 +241,14 @@ class TwistedDriver:
         stops: list[bool] = []
         try:
             scope.add(stop)
-            response = await with_timeout(self._reactor, timeout_seconds, requested)
+            response = await with_timeout(self._reactor, timeout_seconds, requested, patience)
         except CancelledError:
             if stops:
                 raise ResponseLost(ENDED) from None
             raise
         except TimedOut as error:
             kind = _kind_of(error.__cause__)
-            reason = CONNECT_TIMEOUT if kind is NotSent else response_timeout(timeout_seconds)
+            reason = CONNECT_TIMEOUT if kind is NotSent else response_timeout(error.args[0])
             raise kind(reason, has_timed_out=True) from error
         except network.TimeoutError as error:
             raise NotSent(CONNECT_TIMEOUT, has_timed_out=True) from error
@@ -239,9 +260,16 @@ class TwistedDriver:
         self._streams.add(stream)
         return stream
 
-    def close_idle_connections(self) -> None:
-        if self._pool is not None:
-            self._pool.closeCachedConnections()
+    def close_idle_connections(self, url: str | None = None) -> None:
+        if (pool := self._pool) is None:
+            return
+        if url is None:
+            pool.closeCachedConnections()
+            return
+        uri = web.URI.fromBytes(url.encode("ascii"))
+        for connection in pool._connections.pop((uri.scheme, uri.host, uri.port), ()):
+            pool._timeouts.pop(connection).cancel()
+            connection.abort()
 
     async def close(self) -> None:
         while self._scheduled:  # A task that is cancelled before its first step would not run its `finally`.
@@ -382,7 +410,7 @@ class _ResponseStream(Protocol):
 
 
 class TimedOut(Exception):
-    """A Deferred was cancelled by its timeout. `__cause__` is the error that it failed with then."""
+    """A Deferred was cancelled after the seconds in the argument. `__cause__` is the error that it failed with then."""
 
 
 async def _result_of(awaited: Deferred[Any]) -> Any:
@@ -397,15 +425,19 @@ async def _result_of(awaited: Deferred[Any]) -> Any:
     return await awaited.asFuture(asyncio.get_running_loop())
 
 
-async def with_timeout(clock: IReactorTime, seconds: float, awaited: Deferred[Any]) -> Any:
+async def with_timeout(clock: IReactorTime, seconds: float, awaited: Deferred[Any], patience: Patience | None = None) -> Any:
     """Wait for a Deferred. Raises TimedOut after `seconds`, and CancelledError if the caller is cancelled.
 
     Unlike `Deferred.addTimeout`, this also works if the Deferred turns its cancellation into another error, as those of an Agent.
     """
     has_expired = was_cancelled = False
+    timer: IDelayedCall
 
     def expire() -> None:
-        nonlocal has_expired
+        nonlocal has_expired, seconds, timer
+        if patience and (more_seconds := patience()):
+            seconds, timer = seconds + more_seconds, clock.callLater(more_seconds, expire)
+            return
         has_expired = True
         awaited.cancel()
 
@@ -421,11 +453,12 @@ async def with_timeout(clock: IReactorTime, seconds: float, awaited: Deferred[An
         return await _result_of(result)
     except Exception as error:
         if has_expired:
-            raise TimedOut(f"timeout after {seconds:.3g} s") from error
+            raise TimedOut(seconds) from error
         if was_cancelled:
             raise CancelledError() from error
         raise
     finally:
+        expire = None  # type: ignore[assignment]  # It refers to itself.
         if timer.active():
             timer.cancel()
 

@@ -47,6 +47,8 @@ _GUARD_SECONDS = 2.0
 _LAST_WRITE_SECONDS = 10.0
 #: A watch that connects within this time after a reading continues it without a comparison. No node restarts so fast.
 _CONTINUED_SECONDS = 0.2
+#: How often the first comparison steps back for other calls of the client.
+_LOOKS_COUNT = 5
 #: With more keys than this, `sync` first asks whether it has to read them.
 _FEW_KEYS_COUNT = 100
 NOT_BEGUN = "the mirror is empty before it begins: use it within `async with client.mirror(...) as ...:`"
@@ -368,12 +370,19 @@ class Follower:
         """Apply changes until the watch ends."""
 
         async def compare() -> None:
-            if watch._has_connected or self._driver.seconds() - read_at > _CONTINUED_SECONDS:
-                await self._compare(watch)
+            seconds = self._driver.seconds() - read_at
+            if not watch._has_connected:
+                if seconds <= _CONTINUED_SECONDS:
+                    return
+                # The node is slow, and the program is starting. Beside its calls, the comparison would need another connection.
+                for _ in range(_LOOKS_COUNT):
+                    if self._caller.calls_in_progress:
+                        await self._scope.pause(min(seconds / 2, 1.0))
+            await self._compare(watch)
 
         with self._guard:
             watch = self._client.watch(prefix=self._prefix, since=self._revision, reconnect_timeout_seconds=float("inf"))
-            watch._cluster, watch._on_connected = self._cluster, compare
+            watch._cluster, watch._on_connected, watch._scope.is_background = self._cluster, compare, True
             self._watch = watch
         try:
             async for change in watch:
@@ -388,7 +397,7 @@ class Follower:
             if watch is self._watch:
                 self._revision = max(self._revision, watch.revision or 0)
             pairs, revision = self._pairs, self._revision
-        if revision and (await self._read(float("inf"), revision)).pairs != pairs:
+        if revision and (await self._read(float("inf"), revision, self._scope.child(is_background=True))).pairs != pairs:
             raise Compacted(f"the store has other keys than it had at revision {revision}", "compacted")
 
     # --- changing the copy -----------------------------------------------------------------------

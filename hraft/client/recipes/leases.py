@@ -164,7 +164,9 @@ class Lease:
             await self.revoke()
 
     async def _renew_until_end(self) -> None:
-        pause_seconds = self._seconds_until_renewal
+        scope = self._scope.child(is_background=True)
+        # Programs that have started together must not renew together for ever.
+        pause_seconds = self._seconds_until_renewal * (1 - 0.8 * self._scope.phase)
         while True:
             await self._scope.pause(min(pause_seconds, self.remaining_seconds))
             if self.remaining_seconds <= 0:
@@ -172,19 +174,19 @@ class Lease:
             if self._scope.reason is not None:
                 return
             try:
-                await self._renew(self._client._scoped(self._scope))
-                if not await self._has_key():
+                await self._renew(self._client._scoped(scope))
+                if not await self._has_key(scope):
                     self._release(is_lost=True)
                 pause_seconds = self._seconds_until_renewal
             except ClientError:
                 pause_seconds = self.ttl_seconds / 10
 
-    async def _has_key(self) -> bool:
+    async def _has_key(self, parent: Scope | None = None) -> bool:
         """Return False if its key is certainly not attached to the lease. This ends in time for the next renewal."""
         if self._key is None:
             return True
         within_seconds = min(self.ttl_seconds / 3, self.remaining_seconds)
-        scope = self._scope.child(within_seconds=within_seconds, refused_seconds=CLIENT_REFUSED_SECONDS)
+        scope = (parent or self._scope).child(within_seconds=within_seconds, refused_seconds=CLIENT_REFUSED_SECONDS)
         try:
             pair = await self._client._scoped(scope).get(self._key)
         except ClientError:

@@ -270,6 +270,8 @@ class Batches:
     async def _responses(self, url: str, cluster: str | None, requests: dict[object, _Attempt]) -> dict[object, Response]:
         parts, silences, durations = zip(*requests.values(), strict=True)
         request = batch_request(parts, cluster)
+        if parts[0].path.startswith("/v1/leases/"):  # A node serves renewals first, and decides that before it reads a body.
+            request = replace(request, headers=(("Priority", "u=0"),))
         response = await self._exchange(url, request, max(silences), max(durations), self._scope)
         if 300 <= response.status < 400:
             raise BadResponse(f"it has the status {response.status}")

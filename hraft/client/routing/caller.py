@@ -1,21 +1,20 @@
 """`Caller`: one call with all its attempts. It goes on until there is a final response, or until the deadline.
 
-`endpoints` chooses the node of each attempt, `timeouts` its duration, and `outcomes` says what its response means.
+`endpoints` chooses the node of each attempt, `timeouts` says when its response is late, `probes` whether to wait longer, and
+`outcomes` what the response means.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import suppress
 from copy import copy
-from functools import partial
 from math import inf
 from urllib.parse import urlsplit
 
 from msgspec.structs import replace
 
 from hraft.client.credentials import Credentials
-from hraft.client.drivers.interface import LONGEST_WAIT_SECONDS, Driver, NoResponse, NoThread, NotSent
+from hraft.client.drivers.interface import LONGEST_WAIT_SECONDS, Driver, NoResponse, NotSent
 from hraft.client.errors import BadResponse, ClientError, OutcomeUnknown, Refused, Unavailable
 from hraft.client.routing.batches import Batches
 from hraft.client.routing.clusters import TWO_CLUSTERS, WRONG_CLUSTER, has_ids, has_same_ids
@@ -23,10 +22,18 @@ from hraft.client.routing.endpoints import CLIENT_MEMBER_CHECK_SECONDS, Endpoint
 from hraft.client.routing.event_log import EventLog
 from hraft.client.routing.key_paths import KeyPaths
 from hraft.client.routing.outcomes import Verdict, classify, is_from_stranger, is_page, is_result_of_all_attempts
+from hraft.client.routing.probes import ANONYMOUS, Probes, Wait
 from hraft.client.routing.scope import Scope
-from hraft.client.routing.timeouts import ResponseTimes, Timeouts, attempt_seconds
+from hraft.client.routing.timeouts import (
+    CLIENT_QUICK_ATTEMPT_SECONDS,
+    ResponseTimes,
+    Timeouts,
+    attempt_seconds,
+    busy_pause_seconds,
+)
 from hraft.client.wire.encoding import read_cluster
 from hraft.client.wire.messages import Request, Response, error_from, problem_document
+from hraft.limits import CLIENT_TIMEOUT_SECONDS
 
 #: With less time left than this, a call that certainly was not executed fails instead of being repeated. If the last attempt ran
 #: out of time, its outcome would be unknown.
@@ -38,7 +45,16 @@ CLIENT_ANSWER_BYTES = 64 * 1024 * 1024
 #: The errors of a node that could not check the credentials, and so has done nothing.
 _UNCHECKED_LOGINS = ("logins_busy", "too_many_logins")
 _HEADER = "X-Hraft-Cluster"
-_ANONYMOUS = {"User-Agent": "hraft-client"}
+#: The errors of a node that has no room for another client.
+_FULL = ("too_many_connections", "too_many_watchers")
+#: A member that the leader has heard from within this time still runs at its address.
+_CONTACT_SECONDS = 2.0
+#: A client with several endpoints keeps its connections while all fail for up to this time, which is enough for an election.
+_RECONNECT_SECONDS = 2.0
+#: If a node has responded within this time, and takes no new connection, it is more likely busy than gone.
+_HEARD_SECONDS = 10.0
+#: The part of a short deadline for which an attempt stays open while no node responds.
+_PATIENT_SHARE = 0.35
 
 
 class Caller:
@@ -52,8 +68,6 @@ class Caller:
         #: It ends when the client is closed.
         self.scope = Scope(driver, self.log)
         self.credentials = credentials
-        #: Called when a node did not respond in time, with its URL and the timeout in seconds.
-        self.on_timeout: dict[object, Callable[[str, float], object]] = {}
         #: Why the last attempt of any call has failed, or None after a response. For messages to a waiting user.
         self.last_error: str | None = None
         #: The node that received the last request.
@@ -62,7 +76,10 @@ class Caller:
         self.waiting_since: float | None = None
         self.waiting_until = 0.0
         self._has_checked_clusters = len(endpoints) == 1
+        #: When to open new connections, if no node has served a request until then.
+        self.reconnect_at = inf
         self.response_times = ResponseTimes()
+        self.probes = Probes(self.scope, endpoints)
         self.calls_in_progress: set[object] = set()
         self.key_paths = KeyPaths(self.exchange)
         self.batches = Batches(self.scope, self.key_paths.send, has_login=credentials is not None)
@@ -101,16 +118,18 @@ class Caller:
         """Before the first write, find out whether all endpoints belong to the same cluster. Raises Refused if they do not.
 
         Otherwise each new client would write to the cluster that it happens to reach first. Endpoints that are down are skipped.
-        If one does not respond in time, the others are not checked, because the network may be slow.
+        If one does not respond in time, the others are not checked, because the network may be slow. Nor are those that
+        the first node lists as its members, which saves a connection to each.
         """
         if self._has_checked_clusters:
             return
         self._has_checked_clusters = True
         clusters: dict[str, str] = {}
-        for url in self.endpoints.urls:
-            seconds = max(0.001, min(CLIENT_CLUSTER_CHECK_SECONDS, (deadline - self.driver.seconds()) / 10))
+        for url in self.endpoints.in_order():
+            if url in clusters:
+                continue
             try:
-                response = await self.exchange(url, Request("GET", "/livez"), seconds, seconds, scope)
+                response = await self._ask_for_cluster(url, deadline, scope, is_first=not clusters)
             except (NoResponse, BadResponse) as error:
                 if scope.reason is not None:
                     self._has_checked_clusters = False
@@ -122,13 +141,43 @@ class Caller:
                 continue
             if response.cluster is None:
                 continue
+            if response.status == 401 and self.credentials is not None:  # The write would count as another wrong login.
+                self._has_checked_clusters = False
+                raise error_from(response)
             # Only these responses are compared: a restore may have replaced the cluster of an earlier read.
-            clusters[url] = response.cluster
+            found = [url] if clusters else self._with_members(response)
+            clusters.update(dict.fromkeys(found, response.cluster))
             if len(set(clusters.values())) > 1:
                 self._has_checked_clusters = False
                 detail = f"{TWO_CLUSTERS}: {url} does not belong to that of the others; correct the endpoints"
                 raise Refused(detail, "two_clusters")
-            self.endpoints.is_in_cluster(url, response.cluster)
+            for each in found:
+                self.endpoints.is_in_cluster(each, response.cluster)
+
+    async def _ask_for_cluster(self, url: str, deadline: float, scope: Scope, is_first: bool) -> Response:
+        """The connection to the first node will serve the calls, so it is worth a wait. The others are not needed again."""
+        remaining_seconds = max(0.01, deadline - self.driver.seconds())
+        if is_first:
+            silence_seconds = min(CLIENT_QUICK_ATTEMPT_SECONDS, remaining_seconds / 10)
+            seconds = min(self.timeouts.timeout_seconds, remaining_seconds / 2, LONGEST_WAIT_SECONDS)
+            return await self.exchange(url, Request("GET", "/v1/cluster"), silence_seconds, seconds, scope)
+        seconds = min(CLIENT_CLUSTER_CHECK_SECONDS, remaining_seconds / 10)
+        response = await self.exchange(url, Request("GET", "/livez"), seconds, seconds, scope)
+        self.driver.close_idle_connections(url)
+        return response
+
+    def _with_members(self, response: Response) -> list[str]:
+        """Return the node of a response, and the other endpoints that are running members of its cluster."""
+        with suppress(BadResponse):
+            running = {
+                self.endpoints.safe_url(member.http_address, response.url)
+                for member in read_cluster(response.body).members
+                if member.is_leader
+                or (member.last_contact_seconds is not None and member.last_contact_seconds < _CONTACT_SECONDS)
+            }
+            if response.url in running:  # Otherwise the addresses may mean other machines here than there.
+                return [url for url in self.endpoints.urls if url in running]
+        return [response.url]
 
     async def read_members(self, url: str, deadline: float, scope: Scope) -> None:
         """Read the list of members from a node that has just served a request, if that is due. Errors are ignored."""
@@ -139,25 +188,6 @@ class Caller:
                 if response.status == 200 and response.cluster == self.endpoints.cluster:
                     members = read_cluster(response.body).members
                     self.endpoints.members_reported([each.http_address for each in members if each.http_address], url)
-
-    def check_members(self, failed_url: str) -> None:
-        """Look for a member to replace the endpoint. This runs in the background, so unreachable members delay no call."""
-        if self.scope.reason is None:
-            for url in self.endpoints.begin_checking_members(failed_url):
-                with suppress(NoThread):
-                    self.driver.start(partial(self._check_member, url))
-
-    async def _check_member(self, url: str) -> None:
-        """Request the name of a member's cluster, without credentials."""
-        cluster, reason = None, "it does not belong to this cluster"
-        try:
-            stream = await self.driver.send("GET", f"{url}/livez", _ANONYMOUS, None, CLIENT_MEMBER_CHECK_SECONDS, self.scope)
-            stream.close()
-            cluster = stream.headers.get("x-hraft-cluster")
-        except ClientError as error:
-            reason = str(error)
-        if not self.endpoints.member_checked(url, cluster) and self.scope.reason is None:
-            self.log_failure(url, f"{url}: {reason}")
 
     def log_failure(self, url: str, reason: str) -> None:
         """Note why a node did not serve a request. There is a warning if none does."""
@@ -174,8 +204,8 @@ class Caller:
         """Send a request to one node, once, and return the response.
 
         If the node refuses the credentials, and their file has new ones, the request is sent once more with these.
-        The request fails if nothing arrives for `silence_seconds`, or after `timeout_seconds` in total. Raises NotSent,
-        ResponseLost, BadResponse.
+        The request fails if nothing arrives for `silence_seconds` while other nodes respond, or after `timeout_seconds` in
+        total. Raises NotSent, ResponseLost, BadResponse.
         """
         deadline, credentials, scope = self.driver.seconds() + timeout_seconds, self.credentials, scope or self.scope
         response = await self._exchange(url, request, credentials, min(silence_seconds, timeout_seconds), deadline, scope)
@@ -189,6 +219,12 @@ class Caller:
                 return await self._exchange(url, request, renewed, min(silence_seconds, remaining_seconds), deadline, scope)
         return response
 
+    def _end_of_patience(self, now: float, deadline: float) -> float:
+        """Near the deadline of a call, leave time for other attempts: probes can be lost, too."""
+        seconds, timeouts = deadline - now, self.timeouts
+        is_near = seconds < 0.99 * timeouts.timeout_seconds or timeouts.deadline_seconds < 2 * timeouts.timeout_seconds
+        return now + seconds * _PATIENT_SHARE if is_near else deadline
+
     async def _exchange(
         self, url: str, request: Request, credentials: Credentials | None, silence_seconds: float, deadline: float, scope: Scope
     ) -> Response:
@@ -196,13 +232,21 @@ class Caller:
             raise NotSent(str(scope.reason))
         self.last_url = url
         target = f"{url}{request.path}{'?' if request.query else ''}{request.query}"
-        headers = _ANONYMOUS.copy()
+        headers = ANONYMOUS.copy()
         if credentials is not None:
             headers["Authorization"] = credentials.authorization
         headers.update(request.headers)
         if request.cluster is not None:
             headers[_HEADER] = request.cluster
-        stream = await self.driver.send(request.method, target, headers, request.body, silence_seconds, scope)
+        now = self.driver.seconds()
+        until = deadline if scope.is_background else self._end_of_patience(now, deadline)
+        wait = Wait(self.probes, url, now, silence_seconds, until, scope.is_background and not request.is_streamed)
+        patience = wait.more_seconds if now + silence_seconds < until else None
+        if scope.is_background and request.is_streamed and self.probes.has_heard(url, now - _HEARD_SECONDS):
+            # It would need a new connection to any other node, too.
+            silence_seconds = max(0.001, min(deadline - now, CLIENT_TIMEOUT_SECONDS))
+        stream = await self.driver.send(request.method, target, headers, request.body, silence_seconds, scope, patience)
+        silence_seconds = max(silence_seconds, wait.responded())  # A slow node is slow with the body, too.
         if request.is_streamed and stream.status == 200 and not is_page(stream.headers):
             return Response(url, stream.status, stream.headers, stream=stream)
         pieces, size_bytes = [], 0
@@ -232,7 +276,8 @@ class _Call:
         #: Whether an attempt of this write may have been done.
         self._has_unknown_outcome = False
         self._rounds_count = 0
-        self._timeouts_count = 0
+        #: The attempts that have timed out: their nodes, and when they began and ended.
+        self._silences: list[tuple[str, float, float]] = []
         #: The endpoints that have refused the connection since the last response, with the reasons.
         self._refusals: dict[str, str] = {}
         #: The addresses whose last response was not from the API.
@@ -246,15 +291,16 @@ class _Call:
         caller, request = self._caller, self._request
         if request.method != "GET":
             await caller.check_clusters(self._deadline, self._scope)
-        ways = Round(caller.endpoints, request.is_write, request.is_redirected)
+        ways = Round(caller.endpoints, request.is_write, request.is_redirected and caller.endpoints.note_write())
         while True:
-            is_only_busy = True
+            has_failing_node, retry_after = False, None
             while (way := ways.next()) is not None:
                 verdict, response = await self._attempt(ways, way)
                 if verdict is Verdict.FINAL and response is not None:
                     self._scope.responded()
                     caller.log.responded()
                     caller.last_error = caller.waiting_since = None
+                    caller.reconnect_at = inf
                     if caller.endpoints.are_members_due:
                         await self._read_members(response)
                     is_in_doubt = self._has_unknown_outcome and not is_result_of_all_attempts(request, response)
@@ -262,8 +308,10 @@ class _Call:
                 # A node that redirects on request has not failed, even if the redirect leads nowhere: it can still forward.
                 has_redirected = way.may_redirect and response is not None and response.status in (307, 421)
                 self._attempt_failed(way.url, verdict, has_redirected)
-                is_only_busy = is_only_busy and response is not None and response.status == 429
-            await self._pause(is_only_busy)
+                has_failing_node |= response is not None and response.status != 429
+                if response is not None and problem_document(response).get("code") in _FULL:
+                    retry_after = response.headers.get("retry-after", "")
+            await self._pause(has_failing_node, retry_after)
             ways = Round(caller.endpoints, request.is_write)
 
     async def _read_members(self, response: Response) -> None:
@@ -301,7 +349,7 @@ class _Call:
         except NoResponse as error:
             self._has_unknown_outcome |= request.is_write and not isinstance(error, NotSent)
             self._check_scope()  # Its end says nothing about the node.
-            return self._no_response(ways, way.url, error, silence_seconds), None
+            return self._no_response(ways, way.url, error, sent_at), None
         except BadResponse as error:
             self._last_error = f"{way.url}: {error}"
             ways.failed()
@@ -310,6 +358,8 @@ class _Call:
         if verdict is Verdict.FINAL:
             if not request.is_slow:
                 caller.response_times.add(self._driver.seconds() - sent_at)
+            if self._silences:
+                self._report_silences(sent_at)
             if way.may_redirect and response.status < 300:  # Another node would have redirected it.
                 caller.log.leader_is(way.url)
         elif response.stream is not None:
@@ -328,13 +378,15 @@ class _Call:
             return longest_seconds, longest_seconds
         silence_seconds = attempt_seconds(
             remaining_seconds,
-            self._timeouts_count,
+            len(self._silences),
             longest_seconds,
             request.is_slow,
             usual_seconds=caller.response_times.longest_seconds,
             calls_count=len(caller.calls_in_progress) - 1,
             size_bytes=len(request.body or b""),
         )
+        if self._scope.is_background:
+            silence_seconds = max(silence_seconds, min(longest_seconds, CLIENT_TIMEOUT_SECONDS) / 3)
         return silence_seconds, longest_seconds
 
     def _check_scope(self) -> None:
@@ -342,17 +394,28 @@ class _Call:
             self._last_error = str(reason)
             raise self._deadline_error() if self._has_unknown_outcome else copy(reason)
 
-    def _no_response(self, ways: Round, url: str, error: NoResponse, waited_seconds: float) -> Verdict:
+    def _report_silences(self, sent_at: float) -> None:
+        """Tell the watches of silent nodes, unless the successful attempt took long, too: then the whole cluster is slow."""
+        now = self._driver.seconds()
+        for url, began_at, ended_at in self._silences:
+            if now - sent_at < (ended_at - began_at) / 2:
+                self._caller.probes.check_watches(url, began_at)
+
+    def _no_response(self, ways: Round, url: str, error: NoResponse, sent_at: float) -> Verdict:
         self._last_error = f"{url}: {error}"
         is_sent = not isinstance(error, NotSent)
-        ways.failed(is_unreachable=not is_sent, is_silent=error.has_timed_out)
-        if is_sent or error.has_timed_out:
+        probes = self._caller.probes
+        is_reached = probes.has_reached(url, sent_at)
+        if self._scope.is_background and not is_sent and (is_reached or probes.has_heard(url, sent_at)):
+            ways.repeat()  # Its open connections work. Elsewhere, all calls would need new ones.
+            return Verdict.RETRY
+        # A node that has responded to a probe of this call is more likely waiting for another one.
+        ways.failed(is_unreachable=not is_sent, is_silent=error.has_timed_out and not probes.has_reached(url, self._started_at))
+        if is_sent and not is_reached:
             # What has ended this connection without notice, such as a balancer or a new network, has ended the others, too.
-            self._driver.close_idle_connections()
+            self._driver.close_idle_connections(url)
         if error.has_timed_out:
-            self._timeouts_count += 1
-            for notify in self._caller.on_timeout.copy().values():
-                notify(url, waited_seconds)
+            self._silences.append((url, sent_at, self._driver.seconds()))
         if is_sent:
             self._refusals.clear()
             return Verdict.UNKNOWN
@@ -418,7 +481,7 @@ class _Call:
         caller.last_error = self._last_error
         if verdict is not Verdict.REDIRECT and not has_redirected:
             caller.log_failure(url, self._last_error)
-            caller.check_members(url)
+            caller.probes.check_members(url)
         refused_until = self._started_at + self._scope.refused_seconds
         caller.waiting_until = min(self._deadline, refused_until) if self._is_refused_everywhere else self._deadline
         if verdict is Verdict.UNKNOWN and self._request.is_write:
@@ -426,23 +489,34 @@ class _Call:
             if not self._request.is_repeatable:
                 raise self._deadline_error()
 
-    async def _pause(self, is_only_busy: bool) -> None:
+    async def _pause(self, has_failing_node: bool, retry_after: str | None) -> None:
         """Pause after a round. Raises Unavailable or OutcomeUnknown if the call should not go on.
 
-        `is_only_busy` means that each node has reached a limit, to which new connections would add.
+        `has_failing_node` means that a node has responded with an error other than a limit. `retry_after` is the header of a
+        node that is full.
         """
-        # Behind a balancer or a stale name, a kept connection would lead to the same failing node in each round.
-        if not is_only_busy:
-            self._driver.close_idle_connections()
-        seconds = self._scope.back_off(self._rounds_count)
+        now, seconds = self._driver.seconds(), self._scope.back_off(self._rounds_count)
+        if retry_after is not None:
+            seconds = max(
+                seconds, busy_pause_seconds(retry_after, self._rounds_count, self._deadline - now, self._driver.random())
+            )
+        elif has_failing_node:
+            self._reconnect(now)
         self._rounds_count += 1
-        now = self._driver.seconds()
         if now + seconds >= self._deadline:
             raise self._deadline_error()
         if self._may_give_up and self._is_refused_everywhere and now - self._started_at >= self._scope.refused_seconds:
             refusals = (f"{url}: {self._refusals[url]}" for url in self._caller.endpoints.urls)
             raise Unavailable(f"no node can be reached: {'; '.join(refusals)}")
         await self._scope.pause(seconds)
+
+    def _reconnect(self, now: float) -> None:
+        """Behind a balancer or a stale name, a kept connection would lead to the same failing node in each round."""
+        caller = self._caller
+        caller.reconnect_at = min(caller.reconnect_at, now + _RECONNECT_SECONDS)
+        if len(caller.endpoints) == 1 or now >= caller.reconnect_at:
+            caller.reconnect_at = now + _RECONNECT_SECONDS
+            self._driver.close_idle_connections()
 
     @property
     def _is_refused_everywhere(self) -> bool:

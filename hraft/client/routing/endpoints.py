@@ -7,6 +7,7 @@ it belongs to this cluster, and HTTP in place of HTTPS.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import NamedTuple
@@ -27,6 +28,8 @@ CLIENT_MEMBERS_COUNT = 8
 REDIRECT_PAUSE_SECONDS = 30.0
 #: That time doubles up to this one until a redirect succeeds, because each try can delay a call by seconds.
 _LONGEST_REDIRECT_PAUSE_SECONDS = 3600.0
+#: A second connection, to the leader, is worth its cost for a client that writes so often within this time.
+FREQUENT_WRITES_COUNT, _FREQUENT_WRITES_SECONDS = 8, 10.0
 
 
 class Way(NamedTuple):
@@ -42,7 +45,7 @@ class EndpointList:
     While a single listed endpoint fails, the other members replace it. Their addresses may only work between nodes, or lead to
     another program on the client's network. So a member is only used after it has responded with the name of this cluster.
 
-    `seconds` is the clock. `chance`, in [0, 1), selects the first endpoint, to spread the clients.
+    `seconds` is the clock. `chance`, in [0, 1), selects the order of the endpoints, to spread the clients.
     """
 
     def __init__(self, endpoints: str | Iterable[str], seconds: Callable[[], float], chance: float = 0.0) -> None:
@@ -55,7 +58,8 @@ class EndpointList:
         #: An application or a proxy serves the API. Nodes only know the addresses of their own ports, which would bypass it.
         self._is_mounted = any(urlsplit(url).path for url in self.urls)
         self._seconds = seconds
-        self._first = int(chance * len(self.urls))
+        self._order = _shuffled(self.urls, chance)
+        self._written_at: deque[float] = deque(maxlen=FREQUENT_WRITES_COUNT)
         #: The endpoints and members that have not served their last request, the earliest first, and whether each was silent.
         self._failures: dict[str, bool] = {}
         #: Whether any node has served a request, so that the endpoints are known to be right.
@@ -79,7 +83,7 @@ class EndpointList:
 
     def in_order(self) -> tuple[str, ...]:
         """Return all listed endpoints and checked members. Those that have failed come last, and the silent ones at the end."""
-        urls = self.urls[self._first :] + self.urls[: self._first]
+        urls = self._order
         if self._checked:
             urls += tuple(url for url in self.members if url in self._checked)
         if not self._failures:
@@ -92,6 +96,11 @@ class EndpointList:
         self.has_served = True
         self._failures.pop(url, None)
 
+    def prefer(self, url: str) -> None:
+        """Try this node first from now on."""
+        self._failures.pop(url, None)
+        self._order = tuple(sorted(self._order, key=url.__ne__))
+
     def failed(self, url: str, is_unreachable: bool = False, is_silent: bool = False) -> None:
         """Try the other nodes before this one. `is_silent` means that it did not respond in time."""
         self._failures.pop(url, None)
@@ -103,6 +112,12 @@ class EndpointList:
             self.leader = None
 
     # --- the leader ------------------------------------------------------------------------------
+
+    def note_write(self) -> bool:
+        """Note that a write begins. Return whether it should look for the leader; a rare one lets any node forward it."""
+        times, now = self._written_at, self._seconds()
+        times.append(now)
+        return self.leader is not None or (len(times) == times.maxlen and now - times[0] < _FREQUENT_WRITES_SECONDS)
 
     @property
     def follows_leader(self) -> bool:
@@ -204,6 +219,15 @@ class EndpointList:
         return bool(self._checked)
 
 
+def _shuffled(urls: tuple[str, ...], chance: float) -> tuple[str, ...]:
+    """Return one of all orders. With a mere rotation, all clients of a failed node would go to the same other one."""
+    rest, order = list(urls), []
+    while rest:
+        place, chance = divmod(chance * len(rest), 1)
+        order.append(rest.pop(int(place)))
+    return tuple(order)
+
+
 class Round:
     """The ways of one call between two pauses. Report what became of each way before you ask for the next one.
 
@@ -246,6 +270,10 @@ class Round:
         self._endpoints.failed(self._way.url, is_unreachable, is_silent)
         if self._is_following:
             self._endpoints.redirect_failed()
+
+    def repeat(self) -> None:
+        """The same way should be tried again."""
+        self._next = self._way
 
     def redirected(self, address: str | None) -> bool:
         """The node has named the leader, perhaps without an address. Return whether that is the next way.

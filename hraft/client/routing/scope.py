@@ -42,14 +42,19 @@ class Scope:
         #: When the program wants its wait to end. From then on, calls do not outlast an outage.
         self.timeout_at: float = parent.timeout_at if parent else inf
         self._refused_seconds: float = parent._refused_seconds if parent else CLIENT_REFUSED_SECONDS
+        #: A random number in [0, 1) that is the same in all scopes of a client, and sets its regular work apart from others'.
+        self.phase: float = parent.phase if parent else driver.random()
+        #: Whether the program does not wait for its calls. Then it matters more to spare the nodes than to save a second.
+        self.is_background: bool = parent is not None and parent.is_background
         self._reason: ClientError | None = None
         #: What to call at the end, with the scope that it was added to. A parent knows nothing else about its children.
         self._stops: dict[Callable[[], object], Scope] = {}
         self._owner: ref[object] | None = None
 
-    def child(self, *, within_seconds: float = inf, refused_seconds: float | None = None) -> Scope:
+    def child(self, *, within_seconds: float = inf, refused_seconds: float | None = None, is_background: bool = False) -> Scope:
         """Return a scope that ends with this one. `refused_seconds` applies until its first response."""
         child = Scope(self.driver, self.log, self)
+        child.is_background |= is_background
         if within_seconds < inf:
             child.deadline = min(self.deadline, self.driver.seconds() + within_seconds)
         if refused_seconds is not None:

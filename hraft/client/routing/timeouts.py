@@ -19,6 +19,8 @@ _SECONDS_PER_BYTE = 1 / (256 * 1024)
 CLIENT_SHORTEST_ATTEMPT_SECONDS = 0.5
 CLIENT_RETRY_FIRST_SECONDS = 0.05
 CLIENT_RETRY_LAST_SECONDS = 1.0
+#: The pause for a full node stops growing after so many rounds.
+_BUSY_ROUNDS_COUNT = 4
 
 
 class Timeouts(Struct, frozen=True):
@@ -68,7 +70,7 @@ def attempt_seconds(
     calls_count: int = 0,
     size_bytes: int = 0,
 ) -> float:
-    """Return how long to wait for one node, so that a silent one leaves time for the others.
+    """Return after what time the response of a node is late, so that a silent one leaves time for the others.
 
     `timeouts_count` is the number of attempts of this call that have timed out. The shares are 1, 2, 4, 4 and 4 fifteenths of
     the deadline, because several nodes can be silent. With a long deadline the attempts are shorter. With `is_slow`, a healthy
@@ -99,3 +101,9 @@ def pause_seconds(rounds_count: int, chance: float) -> float:
     """Return the pause after `rounds_count` rounds without success. `chance`, in [0, 1), is random, to spread the clients."""
     longest = min(CLIENT_RETRY_LAST_SECONDS, CLIENT_RETRY_FIRST_SECONDS * 2.0 ** min(rounds_count, 16))
     return longest * (0.5 + chance / 2)
+
+
+def busy_pause_seconds(retry_after: str, rounds_count: int, remaining_seconds: float, chance: float) -> float:
+    """Return the pause after a full node has sent this Retry-After. It grows with the rounds, but leaves time for more."""
+    asked_seconds = int(retry_after) if retry_after.isdecimal() and len(retry_after) < 4 else 1
+    return min(asked_seconds * min(1 + rounds_count, _BUSY_ROUNDS_COUNT), remaining_seconds / 8) * (1 + chance)

@@ -77,6 +77,8 @@ class Plan:
     way: str
     faults: tuple[Fault, ...]
     jobs: tuple[Job, ...]
+    #: What a request costs a node. Bursts then wait in a queue, but so briefly that the rules of progress still hold.
+    request_seconds: float = 0.0
 
     def command(self) -> str:
         """Return the command line that runs this world, or that shrinks the world of its seed to it."""
@@ -115,4 +117,5 @@ def draw_plan(seed: int) -> Plan:
         way=chance.choices(WAYS, (3, 1, 1, 1))[0],
         faults=tuple(sorted(faults, key=lambda fault: fault.at_seconds)),
         jobs=tuple(job for job in jobs if chance.random() < 0.7),
+        request_seconds=Random(f"{seed}/costs").choices((0.0, 0.0002, 0.001), (8, 1, 1))[0],
     )

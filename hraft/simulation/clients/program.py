@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from hraft.client.credentials import Credentials
-from hraft.client.drivers.interface import ENDLESS, Ending, NotSent, ResponseLost
+from hraft.client.drivers.interface import ENDLESS, Ending, NotSent, Patience, ResponseLost
 from hraft.client.errors import OutcomeUnknown, Unavailable
 from hraft.client.recipes.leases import Lease
 from hraft.client.recipes.locks import Lock
@@ -180,18 +180,19 @@ class _Driver(SimulatedDriver):
         body: bytes | None,
         timeout_seconds: float,
         scope: Ending = ENDLESS,
+        patience: Patience | None = None,
     ) -> Any:
         """Send a request, and note what became of it."""
         call = self.calls.get(asyncio.current_task())
         if url.endswith("/v1/batch"):
-            stream = await super().send(method, url, headers, body, timeout_seconds, scope)
+            stream = await super().send(method, url, headers, body, timeout_seconds, scope, patience)
             self._world.marks["a node has refused a batch"] += stream.status == 404
             return stream
         if call is None or url.endswith(("/livez", "/v1/cluster")):  # The client asks these on the side.
-            return await super().send(method, url, headers, body, timeout_seconds, scope)
+            return await super().send(method, url, headers, body, timeout_seconds, scope, patience)
         call.requests_count += 1
         try:
-            stream = await super().send(method, url, headers, body, timeout_seconds, scope)
+            stream = await super().send(method, url, headers, body, timeout_seconds, scope, patience)
         except NotSent:
             call.requests_count -= 1
             raise

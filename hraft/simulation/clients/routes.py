@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Callable
 
 from hraft.client.drivers.interface import NotSent
+from hraft.simulation.clients.plan import Plan
 from hraft.simulation.hosting.connections import Connection, Fate, Routes
 from hraft.simulation.machine.node import SimulatedNode
 from hraft.simulation.machine.world import World
@@ -37,9 +38,9 @@ class ActiveFaults:
 class FaultyRoutes(Routes):
     """Each node has a proxy with its name. `serving` returns the nodes that the balancer regards as healthy."""
 
-    def __init__(self, world: World, way: str, active: ActiveFaults, serving: Callable[[], list[SimulatedNode]]) -> None:
+    def __init__(self, world: World, plan: Plan, active: ActiveFaults, serving: Callable[[], list[SimulatedNode]]) -> None:
         super().__init__(world)
-        self._way = way
+        self._plan = plan
         self._active = active
         self._serving = serving
         #: When the last response leaves that an overload has delayed. That can be after the end of the overload.
@@ -60,7 +61,7 @@ class FaultyRoutes(Routes):
         """The balancer prefers healthy nodes. A name leads to the proxy of its node, or while it is stale, of the next one."""
         if host == BALANCER:
             return self.random.choice(self._usable(client) or list(self.world.nodes.values()))
-        if self._way == "hidden":
+        if self._plan.way == "hidden":
             return None
         if self._active.has("refusing_proxy", host):
             raise NotSent("connection refused")
@@ -76,6 +77,9 @@ class FaultyRoutes(Routes):
             self.overloaded_until_seconds = max(self.overloaded_until_seconds, self.world.clock.now + seconds)
             return seconds
         return self.random.uniform(0.75, 0.85) if self._active.has("busy") else 0.0
+
+    def request_seconds(self, node: SimulatedNode) -> float:
+        return self._plan.request_seconds
 
     def is_cut(self, client: str, node: SimulatedNode) -> bool:
         return self._active.has("cut", client, node.node_id) or self._active.has("power", node.node_id)

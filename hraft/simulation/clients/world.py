@@ -71,7 +71,7 @@ class ClientWorld(World, Observer):
         self.truth = Truth(self.history, self.report)
         #: For each period, when the runs of its job began that have succeeded.
         self.successes: dict[int, list[float]] = {}
-        self.routes = FaultyRoutes(self, plan.way, self.active, self.serving)
+        self.routes = FaultyRoutes(self, plan, self.active, self.serving)
         self.servers = Servers(self.routes, self._api_options)
         self.servers.file_written = self.truth.cached
         self._logins: dict[str, Logins] = {}

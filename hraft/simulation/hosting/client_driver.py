@@ -19,10 +19,12 @@ from hraft.client.drivers.interface import (
     ENDLESS,
     IDLE_SECONDS,
     INCOMPLETE,
+    OWN_CONNECTION,
     BackgroundTask,
     Disk,
     Ending,
     NotSent,
+    Patience,
     ResponseLost,
     Task,
     response_timeout,
@@ -80,8 +82,6 @@ class SimulatedDriver:
         self._streams: dict[_Stream, None] = {}
         #: The idle connections to each address, and since when they are idle.
         self._pools: dict[str, deque[tuple[Connection, float]]] = defaultdict(deque)
-        #: The blocking driver takes the newest idle connection, and aiohttp the oldest.
-        self._takes_newest = self.random() < 0.5
 
     def seconds(self) -> float:
         return self.loop.time()
@@ -127,6 +127,7 @@ class SimulatedDriver:
         body: bytes | None,
         timeout_seconds: float,
         scope: Ending = ENDLESS,
+        patience: Patience | None = None,
     ) -> _Stream:
         _check_running(self.loop)
         address, _, target = url.partition("://")[2].partition("/")
@@ -134,14 +135,15 @@ class SimulatedDriver:
         ended = self.latch()
         try:
             scope.add(ended.set)
-            connection = self._idle_connection(address) or await self._connect(address, timeout_seconds, ended)
+            idle = None if OWN_CONNECTION in headers.items() else self._idle_connection(address)
+            connection = idle or await self._connect(address, timeout_seconds, ended)
             stream = _Stream(self.loop, connection, partial(self._release, address))
             self._streams[stream] = None
             fields = {**headers, "Host": address, "Content-Length": len(body or b"")}
             lines = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
             connection.send(f"{method} /{target} HTTP/1.1\r\n{lines}\r\n".encode() + (body or b""))
             scope.add(stream.close)
-            await stream.wait_for_headers(began_at + timeout_seconds, response_timeout(timeout_seconds))
+            await stream.wait_for_headers(began_at, timeout_seconds, patience)
             outcome = f"{stream.status} from {connection.node.node_id}"
             return stream
         except BaseException as error:
@@ -156,9 +158,9 @@ class SimulatedDriver:
                 scope.discard(stream.close)
             self.tell(f"{self.name}: {method} {address}/{target[:60]}, sent at {began_at:.3f}: {outcome}")
 
-    def close_idle_connections(self) -> None:
-        for pool in self._pools.values():
-            while pool:
+    def close_idle_connections(self, url: str | None = None) -> None:
+        for address, pool in self._pools.items():
+            while pool and (url is None or url.split("/")[2] == address):
                 pool.pop()[0].close()
 
     async def close(self) -> None:
@@ -183,7 +185,7 @@ class SimulatedDriver:
     def _idle_connection(self, address: str) -> Connection | None:
         pool = self._pools[address]
         while pool:
-            connection, idle_since = pool.pop() if self._takes_newest else pool.popleft()
+            connection, idle_since = pool.pop()
             if not connection.is_closed and self.seconds() - idle_since < IDLE_SECONDS:
                 return connection
             connection.close()
@@ -191,7 +193,7 @@ class SimulatedDriver:
 
     async def _connect(self, address: str, timeout_seconds: float, ended: _Latch) -> Connection:
         routes, host = self._servers.routes, address.partition(":")[0]
-        # Less than the whole timeout, as in the real drivers, to tell an unreachable node from one that does not respond.
+        # Less than the whole timeout, to tell an unreachable node from one that does not respond.
         deadline = self.seconds() + min(CONNECT_TIMEOUT_SECONDS, 0.9 * timeout_seconds)
         node = routes.resolve(self.name, host)
         if node is not None:
@@ -268,8 +270,14 @@ class _Stream:
         self._parser = HttpResponseParser(self)
         connection.receiver = self._received
 
-    async def wait_for_headers(self, deadline: float, timeout_reason: str) -> None:
-        await self._until(lambda: self.status, deadline, timeout_reason, CLOSED_BY_NODE)
+    async def wait_for_headers(self, began_at: float, seconds: float, patience: Patience | None) -> None:
+        while not self.status:
+            try:
+                await self._until(lambda: self.status, began_at + seconds, response_timeout(seconds), CLOSED_BY_NODE)
+            except ResponseLost as error:
+                if not (error.has_timed_out and patience and (more_seconds := patience())):
+                    raise
+                seconds = self._loop.time() + more_seconds - began_at
 
     async def read(self, timeout_seconds: float) -> bytes:
         deadline, timeout_reason = self._loop.time() + timeout_seconds, f"no data for {timeout_seconds:.3g} s"

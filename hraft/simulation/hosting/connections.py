@@ -8,11 +8,13 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Mapping
 from enum import Enum
+from functools import partial
 from typing import Any, cast
 
 from hraft.client.drivers.interface import UNKNOWN_HOST, NotSent
 from hraft.http.site import HttpSite
 from hraft.node import NodeService
+from hraft.simulation.hosting.work_queue import WorkQueue
 from hraft.simulation.machine.disk import SimulatedDisk
 from hraft.simulation.machine.node import Instance, Observer, SimulatedNode
 from hraft.simulation.machine.world import World
@@ -54,6 +56,10 @@ class Routes:
         """Return by how much a node that is too busy delays the bytes that it sends now."""
         return 0.0
 
+    def request_seconds(self, node: SimulatedNode) -> float:
+        """Return how much of its time a node needs for a request now. Other requests and new connections wait meanwhile."""
+        return 0.0
+
     def is_cut(self, client: str, node: SimulatedNode) -> bool:
         """Return whether no packet gets through now. TCP repeats them, so they arrive after the cut.
 
@@ -80,6 +86,7 @@ class Servers(Observer):
         self.routes = routes
         self.world = routes.world
         self.sites: dict[str, HttpSite] = {}
+        self.queues: dict[str, WorkQueue] = {}
         #: The connections that a running node regards as open, oldest first.
         self.connections: dict[Connection, None] = {}
         #: The files on the machine of the clients, by their paths, and a function that gets each new one.
@@ -91,11 +98,12 @@ class Servers(Observer):
             self.started(node)
 
     def started(self, node: SimulatedNode) -> None:
+        self.queues[node.node_id] = WorkQueue(node.running.process, partial(self.routes.request_seconds, node))
         site = self.sites[node.node_id] = HttpSite(StartupApi({}), node.running.process)
         site.serve(node_api(plain_service(node), site, leases=node.running.leases, **self._options(node)))
 
     def crashed(self, node: SimulatedNode, instance: Instance, disk: SimulatedDisk) -> None:
-        del self.sites[node.node_id]
+        del self.sites[node.node_id], self.queues[node.node_id]
         for connection in [each for each in self.connections if each.node is node]:
             del self.connections[connection]
             if not self.routes.is_cut(connection.client, node):
@@ -162,6 +170,10 @@ class Connection:
         self._protocol = servers.sites[node.node_id].buildProtocol(None)
         self._process.callLater(0, self._protocol.makeConnection, self)
         servers.connections[self] = None
+        self._queue = servers.queues[node.node_id]
+        #: What waits for the end of the handshake, or None after it.
+        self._early: list[bytes] | None = []
+        self._queue.add_handshake(self._end_handshake)
 
     def send(self, data: bytes) -> None:
         """Send one request from the client."""
@@ -195,10 +207,18 @@ class Connection:
         if self not in self._servers.connections:
             if data:
                 self._to_client.send(b"")
+        elif self._early is not None:
+            self._early.append(data)
         elif data:
-            self._process.callLater(0, self._read, data)
+            self._queue.add(1, partial(self._process.callLater, 0, self._read, data))
         else:
-            self._close_at_node()
+            self._queue.add(0, self._close_at_node)
+
+    def _end_handshake(self) -> None:
+        early, self._early = self._early or [], None
+        # A real client that gives up during the handshake has not sent its request.
+        for data in [b""] if b"" in early else early:
+            self._at_node(data)
 
     def _read(self, data: bytes) -> None:
         if self._protocol is not None:

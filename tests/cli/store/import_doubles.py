@@ -1,6 +1,7 @@
 """The HTTP API of one node in memory, for `hraft import` and `hraft export`."""
 
 import json
+from random import Random
 
 from hraft.client.calls import Calls
 from hraft.client.routing.scope import Scope
@@ -13,7 +14,7 @@ class Node(Calls):
     """A client of one node. `before` has what happens before the request with a number: an exception, or a function."""
 
     def __init__(self, who="admin"):
-        self.scope = Scope(None, None)
+        self.scope = Scope(Random(0), None)  # Of a driver, it only needs `random`.
         super().__init__(self, None)
         self.site = GuardedSite()
         self.who = who

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from base64 import b64decode, b64encode
+from random import Random
 from types import SimpleNamespace
 
 import pytest
@@ -80,7 +81,7 @@ class Node(Calls):
     """A client of one node, whose requests take a second each. `before` is called with each of them."""
 
     def __init__(self, who="admin"):
-        self.scope = Scope(None, None)
+        self.scope = Scope(Random(0), None)
         super().__init__(self, None)
         self.site, self.who, self.driver = GuardedSite(), who, self
         self.store = self.site.node.state_machine

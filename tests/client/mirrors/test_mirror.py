@@ -95,7 +95,7 @@ class MirrorTests(ClientTestCase):
         self.assertAlmostEqual(3650, mirror.age_seconds, delta=1)
         self.cluster.apply(Set(b"flags/a", b"2"))
         self.cluster.down.clear()
-        self.cluster.advance(5)
+        self.cluster.advance(5, step=0.05)
         self.assertEqual({"a": "2"}, texts(mirror))
         self.assertLess(mirror.age_seconds, 6)
 
@@ -114,7 +114,7 @@ class MirrorTests(ClientTestCase):
             self.cluster.apply(Set(b"flags/changed", b"%d" % number))
         self.assertEqual([], changes)
         self.cluster.down.clear()
-        self.cluster.advance(5)
+        self.cluster.advance(5, step=0.05)
         self.assertEqual({"changed": "8", "new": "1", "same": "1"}, texts(mirror))
         [change] = changes
         seen = {event.key: (event.kind, event.previous is not None) for event in change.events}
@@ -244,7 +244,7 @@ class MirrorTests(ClientTestCase):
             for _ in range(writes_count):
                 self.cluster.apply(Set(b"flags/b", b"new"))
             self.cluster.down.clear()
-            self.cluster.advance(2)
+            self.cluster.advance(2, step=0.05)
             self.assertEqual({"a": "old", **({"b": "new"} if writes_count else {})}, texts(mirror))
             self.cluster.apply(Set(b"flags/a", b"newer"))
             self.assertEqual("newer", mirror["a"].text)
@@ -259,7 +259,7 @@ class MirrorTests(ClientTestCase):
         for value in (b"1", b"2", b"3"):
             self.cluster.apply(Set(b"flags/a", value))
         self.cluster.down.clear()
-        self.cluster.advance(2)
+        self.cluster.advance(2, step=0.05)
         self.assertEqual([2, 3, 4], [change.revision for change in changes])
 
     def test_pages_of_one_revision(self) -> None:
@@ -301,7 +301,7 @@ class MirrorTests(ClientTestCase):
         self.cluster.advance(20)
         self.assertNoResult(starting)
         self.cluster.down.clear()
-        self.cluster.advance(2)
+        self.cluster.advance(2, step=0.05)
         self.assertEqual({"a": "1"}, texts(self.successResultOf(starting)))
         mirror.close()
         self.cluster.down.update(self.cluster.nodes)
@@ -318,7 +318,7 @@ class MirrorTests(ClientTestCase):
         self.cluster.faults.append(refused)
         with self.assertLogs("hraft", "WARNING") as caught:
             self.cluster.kill(0)
-            self.cluster.advance(5)
+            self.cluster.advance(5, step=0.05)
         self.assertIn("the mirror of 'flags/' no longer follows changes: ", caught.output[0])
         self.cluster.leader = 1
         self.cluster.apply(Set(b"flags/b", b"1"))

@@ -177,7 +177,7 @@ class LockTests(ClientTestCase):
         lost: list[float] = []
         first.on_lost(lambda: lost.append(self.cluster.clock.seconds()))
         waiting = self.begin(second.acquire())
-        first._client._caller.endpoints.urls = ("http://nowhere:1",)
+        first._client._caller.endpoints.urls = first._client._caller.endpoints._order = ("http://nowhere:1",)
         first._client._caller.endpoints.leader = None
         for _ in range(40):
             self.cluster.advance(0.5)

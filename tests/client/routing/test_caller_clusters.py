@@ -158,7 +158,7 @@ class ReplacedClusterTests(ClientTestCase):
 class ReportedLeaderTests(ClientTestCase):
     def test_a_reported_leader_that_does_not_lead_is_not_followed_again(self) -> None:
         """The other nodes may report it until they notice. They forward the write meanwhile."""
-        self.client._caller.endpoints._first = 1
+        self.client._caller.endpoints.prefer(self.cluster.nodes[1])
         self.cluster.faults.extend([self.cluster.passed, self.cluster.passed, self.cluster.say(503, "no_leader", "not done")])
         self.done(self.client.put("a", "1"), 1)
         self.assertNotIn("redirect", self.requests("PUT")[-1].query)

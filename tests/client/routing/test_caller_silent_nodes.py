@@ -14,7 +14,6 @@ from twisted.web.client import ResponseDone
 
 from hraft import limits
 from hraft.client.errors import OutcomeUnknown, Unavailable
-from hraft.client.routing.timeouts import CLIENT_FIRST_ATTEMPT_SECONDS
 from hraft.kv.commands import Set
 from tests.support.client_calls import client_of, outcome_of
 from tests.support.fake_cluster import FakeCluster, Pausable, ReceivedRequest, Response
@@ -81,12 +80,12 @@ def test_idle_connections_are_closed_between_a_timeout_and_the_next_attempt(monk
     cluster.leader = 1
     cluster.stopped.add(cluster.nodes[0])
     cluster.received.clear()
-    requests_counts = []
-    monkeypatch.setattr(client._caller.driver, "close_idle_connections", lambda: requests_counts.append(len(cluster.received)))
+    closed = []
+    monkeypatch.setattr(client._caller.driver, "close_idle_connections", lambda url: closed.append((url, len(cluster.received))))
 
     outcome_of(cluster, client.get("a"), 5)
 
-    assert requests_counts == [1]
+    assert closed == [(cluster.nodes[0], 1)]
 
 
 def test_a_silent_node_comes_last_in_each_round() -> None:
@@ -120,7 +119,7 @@ def test_a_short_pause_stays_short_beside_a_dead_node() -> None:
     cluster.kill(2)
     cluster.stopped.add(cluster.nodes[0])
     cluster.clock.callLater(1.3, cluster.stopped.clear)
-    assert 2 == outcome_of(cluster, client.put("a", "2"), 3).version
+    assert 2 == outcome_of(cluster, client.put("a", "2"), 4).version
 
 
 def test_a_silent_leader_costs_a_second_after_quick_responses() -> None:
@@ -129,7 +128,7 @@ def test_a_silent_leader_costs_a_second_after_quick_responses() -> None:
     outcome_of(cluster, client.put("a", "1"), 1)
     cluster.stopped.add(cluster.nodes[0])
     cluster.clock.callLater(0.8, setattr, cluster, "leader", 1)
-    assert 2 == outcome_of(cluster, client.put("a", "2"), 1.1).version
+    assert 2 == outcome_of(cluster, client.put("a", "2"), 1.15).version
 
 
 def test_an_overloaded_cluster_gets_each_write_once() -> None:
@@ -154,10 +153,10 @@ def test_all_nodes_are_unresponsive() -> None:
     cluster.stopped.update(cluster.nodes)
     reading: list[Any] = []
     Deferred.fromCoroutine(client.get("a")).addCallback(reading.append)
-    cluster.advance(16, step=0.05)
+    cluster.advance(21, step=0.05)
     assert set(cluster.nodes) == {received.node for received in cluster.received}
     cluster.stopped.clear()
-    cluster.advance(11, step=0.05)
+    cluster.advance(9, step=0.05)
     assert "1" == reading[0].text
 
 
@@ -243,7 +242,7 @@ def test_a_watch_leaves_a_node_that_does_not_answer_calls() -> None:
     cluster.apply(Set(b"a", b"1"))
     assert outcome_of(cluster, client.get("b"), 0) is None
     assert [] == seen
-    cluster.advance(CLIENT_FIRST_ATTEMPT_SECONDS + 0.1, step=0.05)
+    cluster.advance(3.2, step=0.05)
     assert 1 == seen[0].revision
     watch.close()
 

@@ -66,5 +66,5 @@ def test_a_page_of_a_proxy_does_not_make_a_refusal_certain():
     client = client_of(cluster)
     outcome_of(cluster, client.put("a", "1"), 0)
     cluster.faults.extend([cluster.lose_answer, cluster.say(403, "forbidden"), *[stranger(200)] * 99])
-    client._caller.endpoints.urls = client._caller.endpoints.urls[:1]
+    client._caller.endpoints.urls = client._caller.endpoints._order = client._caller.endpoints.urls[:1]
     assert isinstance(outcome_of(cluster, client.put("a", "2"), 31), OutcomeUnknown)

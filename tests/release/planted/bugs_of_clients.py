@@ -2,6 +2,9 @@
 
 from tests.release.planted.planted_bug import bug
 
+#: Short timeouts do no harm while late attempts stay open.
+_WITHOUT_PATIENCE = ("scope, patience)", "scope)")
+
 CLIENTS = (
     bug(
         "C20a",
@@ -29,25 +32,26 @@ CLIENTS = (
         "C20d",
         "after a timeout, the next attempt takes another idle connection",
         "client/routing/caller",
-        "        if is_sent or error.has_timed_out:\n",
-        "        if False:\n",
-        "        self._driver.close_idle_connections()\n        seconds =",
-        "        seconds =",
+        "        if is_sent and",
+        "        if False and",
+        "        elif has_failing_node:\n",
+        "        elif False:\n",
     ),
     bug(
         "C20e",
         "the timeouts of a call do not grow",
         "client/routing/caller",
-        "            self._timeouts_count += 1\n",
-        "",
+        "            len(self._silences),\n",
+        "            0,\n",
+        *_WITHOUT_PATIENCE,
     ),
     bug(
         "C20f",
         "a quick error of one endpoint keeps the timeouts short for the others",
         "client/routing/caller",
         "        if verdict is not Verdict.REDIRECT:\n",
-        "        if verdict is not Verdict.REDIRECT:\n"
-        "            self._timeouts_count = min(self._timeouts_count, self._rounds_count // 3)\n",
+        "        if verdict is not Verdict.REDIRECT:\n            del self._silences[self._rounds_count // 3 :]\n",
+        *_WITHOUT_PATIENCE,
     ),
     bug(
         "C20g",

@@ -3,9 +3,11 @@
 import asyncio
 import math
 import socket
+import ssl
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 import pytest_twisted
@@ -13,6 +15,8 @@ from twisted.internet.defer import maybeDeferred
 
 from hraft import AsyncioClient, BlockingClient, Closed, LockLost, TwistedClient
 from hraft.client.drivers.blocking import run
+from hraft.client.drivers.interface import OWN_CONNECTION, NotSent, ResponseLost
+from tests.support import certificates
 from tests.support.processes import PATIENCE_SECONDS, wait_until
 
 
@@ -120,6 +124,100 @@ async def test_the_end_of_a_scope_ends_a_request_or_a_handshake_that_gets_no_res
     with socket.create_server(("127.0.0.1", 0)) as listener, ExitStack() as stack:
         url = f"{scheme}://127.0.0.1:{listener.getsockname()[1]}"
         await maybeDeferred(RUNNERS[kind], rule, url, timeout_seconds=math.inf, deadline_seconds=math.inf)
+
+
+EMPTY_RESPONSE = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"
+
+
+@pytest.mark.parametrize(("scheme", "error"), [("http", ResponseLost), ("https", NotSent), ("http", None)])
+@pytest.mark.parametrize("kind", RUNNERS)
+@pytest_twisted.ensureDeferred
+async def test_patience_extends_the_wait_for_a_handshake_or_a_response(kind, scheme, error):
+    def patience():
+        if not arrived.done():
+            return 0.01
+        looks.append(1)
+        if len(looks) == 3 and error is None:
+            arrived.result().sendall(EMPTY_RESPONSE)
+        return 0.01 if len(looks) < 3 or error is None else 0
+
+    def accept():
+        connection = stack.enter_context(listener.accept()[0])
+        connection.recv(9999)
+        return connection
+
+    async def rule(client):
+        async with client:
+            with pytest.raises(error, match=r"timeout|within") if error else ExitStack():
+                assert (await client._scope.driver.send("GET", url, {}, None, 0.05, patience=patience)).status == 200
+        assert len(looks) >= 3
+
+    with socket.create_server(("127.0.0.1", 0)) as listener, ExitStack() as stack, ThreadPoolExecutor(1) as thread:
+        listener.settimeout(PATIENCE_SECONDS)
+        url, looks, arrived = f"{scheme}://127.0.0.1:{listener.getsockname()[1]}/", [], thread.submit(accept)
+        await maybeDeferred(RUNNERS[kind], rule, url)
+
+
+@pytest.mark.parametrize("kind", RUNNERS)
+@pytest_twisted.ensureDeferred
+async def test_the_newest_idle_connection_is_used_until_those_to_its_node_are_closed(kind):
+    class Echo(BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+
+        def do_GET(self):
+            self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n")
+            overlapped.wait(PATIENCE_SECONDS)
+            self.wfile.write(b"%5d" % self.client_address[1])
+
+    async def rule(client):
+        async def port_of(stream=None):
+            stream = stream or await driver.send("GET", url, {}, None, PATIENCE_SECONDS)
+            port = await stream.read(PATIENCE_SECONDS) + await stream.read(PATIENCE_SECONDS)
+            await driver.let_others_run()
+            return port
+
+        async with client:
+            driver = client._scope.driver
+            streams = [await driver.send("GET", url, {}, None, PATIENCE_SECONDS) for _ in range(2)]
+            overlapped.set()
+            ports = {await port_of(stream) for stream in streams}
+            driver.close_idle_connections("http://127.0.0.1:1")
+            assert {await port_of() for _ in range(3)} < ports
+            assert await port_of(await driver.send("GET", url, dict([OWN_CONNECTION]), None, PATIENCE_SECONDS)) not in ports
+            driver.close_idle_connections(url)
+            assert await port_of() not in ports
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Echo) as server:
+        url, overlapped = f"http://127.0.0.1:{server.server_port}/", threading.Event()
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        try:
+            await maybeDeferred(RUNNERS[kind], rule, url)
+        finally:
+            server.shutdown()
+
+
+@pytest.mark.parametrize("kind", RUNNERS)
+@pytest_twisted.ensureDeferred
+async def test_a_proxy_can_insist_on_another_curve(kind, monkeypatch):
+    class Empty(BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.wfile.write(EMPTY_RESPONSE)
+
+    async def rule(client):
+        async with client:
+            assert (await client._scope.driver.send("GET", url, {}, None, PATIENCE_SECONDS)).status == 200
+
+    monkeypatch.setattr("hraft.client.drivers.tls._HAS_SLOW_DEFAULT_CURVE", True)
+    made, context = certificates.node("127.0.0.1"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(made.certificate, made.key)
+    context.set_ecdh_curve("secp384r1")
+    with ThreadingHTTPServer(("127.0.0.1", 0), Empty) as server:
+        url, server.socket = f"https://127.0.0.1:{server.server_port}/", context.wrap_socket(server.socket, server_side=True)
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        try:
+            await maybeDeferred(RUNNERS[kind], rule, url, cacert=certificates.ca())
+        finally:
+            server.shutdown()
 
 
 def test_threads_write_without_a_deadline(hraft_node, may_block):

@@ -9,7 +9,8 @@ import ast
 import dis
 import re
 import sys
-from contextlib import ExitStack
+from asyncio import new_event_loop
+from contextlib import ExitStack, closing
 from functools import cache, partial
 from importlib import import_module
 from inspect import isfunction
@@ -18,6 +19,7 @@ from socket import socket
 from typing import NamedTuple
 
 import pytest
+from aiohttp import TCPConnector
 from h2.config import H2Configuration
 from h2.connection import H2Connection
 from twisted.internet.endpoints import HostnameEndpoint
@@ -27,6 +29,7 @@ from twisted.internet.task import Clock
 from twisted.internet.tcp import Connection
 from twisted.internet.testing import MemoryReactorClock, StringTransport
 from twisted.protocols.tls import BufferingTLSTransport, TLSMemoryBIOFactory
+from twisted.web.client import HTTPConnectionPool
 
 from tests.support.paths import ROOT
 
@@ -71,6 +74,8 @@ def epoll_reactor(cleanups):
 
 #: Returns an object of each class whose names are set by its constructor.
 INSTANCES = {
+    "aiohttp.TCPConnector": lambda cleanups: TCPConnector(loop=cleanups.enter_context(closing(new_event_loop()))),
+    "twisted.web.client.HTTPConnectionPool": lambda cleanups: HTTPConnectionPool(Clock()),
     "twisted.internet.endpoints.HostnameEndpoint": lambda cleanups: HostnameEndpoint(MemoryReactorClock(), "node_1", 11000),
     "twisted.internet.epollreactor.EPollReactor": epoll_reactor,
     "twisted.internet.tcp.Connection": lambda cleanups: Connection(cleanups.enter_context(socket()), None, Clock()),

@@ -219,7 +219,7 @@ def test_one_stopped_node_costs_no_lock(cluster: ProcessCluster, who: str) -> No
     with ExitStack() as closing:
         clients = [closing.enter_context(BlockingClient(endpoints(cluster), deadline_seconds=20)) for _ in range(6)]
         for number, client in enumerate(clients):
-            client._wrapped._caller.endpoints._first = number % 3
+            client._wrapped._caller.endpoints.prefer(client._wrapped._caller.endpoints.urls[number % 3])
         locks = [client.lock(f"locks/{number}") for number, client in enumerate(clients)]
         for lock in locks:
             lock.acquire()

@@ -1,0 +1,162 @@
+"""A slow node keeps the attempts, connections and watches of a client, and a silent one loses them. Times are simulated."""
+
+import asyncio
+from contextlib import closing
+
+import pytest
+
+from hraft import Credentials
+from hraft.client.routing.probes import PROBE_PATH
+from hraft.simulation.hosting.client_driver import SimulatedClient
+from tests.support.simulated_fleet import Fleet, Program
+
+
+class Scene:
+    """One client, which begins with a follower, and the paths of its requests."""
+
+    def __init__(self, fleet):
+        self.fleet, self.paths = fleet, []
+        self.driver = Program(fleet, "one", has_lock=False).driver
+        self.client = SimulatedClient(self.driver, fleet.endpoints)
+        self.node = next(node for node in fleet.world.up() if node is not fleet.world.leader())
+        self.begin_with(self.node)
+        send = self.driver.send
+
+        def noting(method, url, *rest):
+            self.paths.append("/" + url.split("/", 3)[3])
+            return send(method, url, *rest)
+
+        self.driver.send = noting
+
+    def begin_with(self, node):
+        self.client._caller.endpoints.prefer(f"http://{node.http_address}")
+
+    def run(self, work):
+        """Return how long a coroutine takes."""
+        task, began_at = self.driver.loop.spawn(work), self.driver.seconds()
+        while not task.done():
+            self.fleet.world.run(0.05)
+        task.result()
+        return self.driver.seconds() - began_at
+
+    def follow(self):
+        self.mirror = self.client.mirror("quiet/")
+        self.run(self.mirror.__aenter__())
+        self.run(self.client.put("a", "0"))
+        self.fleet.run(1)
+        self.paths.clear()
+        return self.driver.watches[0]
+
+
+@pytest.fixture
+def scene():
+    with closing(Fleet(0)) as fleet:
+        scene = Scene(fleet)
+        yield scene
+        scene.driver.loop.close()
+
+
+def test_a_program_with_few_writes_needs_one_connection(scene):
+    scene.begin_with(scene.fleet.world.leader())
+    for _ in range(10):
+        scene.run(scene.client.put("a", "1"))
+        scene.fleet.run(2)
+    assert scene.fleet.connections()["one"] == 1
+    assert not any("redirect" in path for path in scene.paths)
+
+
+def test_frequent_writes_go_to_the_leader(scene):
+    for _ in range(10):
+        scene.run(scene.client.put("a", "1"))
+    assert scene.client._caller.last_url.endswith(scene.fleet.world.leader().http_address)
+
+
+def test_a_member_that_is_not_running_is_checked(scene):
+    world = scene.fleet.world
+    next(node for node in world.up() if node not in (scene.node, world.leader())).crash()
+    scene.fleet.run(3)
+    scene.begin_with(world.leader())
+    scene.run(scene.client.put("a", "1"))
+    assert scene.paths.count("/livez") == 1
+
+
+@pytest.mark.parametrize("seconds", [1.5, 3, 8])
+def test_nothing_is_repeated_or_closed_while_all_nodes_are_slow(scene, seconds):
+    watch = scene.follow()
+    scene.fleet.routes.work_seconds = lambda node: seconds
+    for _ in range(4):
+        assert scene.run(scene.client.put("a", "1")) < seconds + 0.2
+    assert scene.paths.count("/v1/kv/a") == 4
+    assert scene.paths.count(PROBE_PATH) <= (1 if seconds < 5 else 6)
+    assert not watch.is_closed
+
+
+def test_calls_share_a_probe(scene):
+    async def read():
+        await asyncio.gather(*(scene.client.count("a") for _ in range(5)))
+
+    scene.follow()
+    scene.fleet.routes.work_seconds = lambda node: 2
+    scene.run(read())
+    assert scene.paths.count(PROBE_PATH) == 1
+
+
+def test_the_only_slow_node_keeps_its_watch(scene):
+    watch = scene.follow()
+    scene.fleet.routes.work_seconds = lambda node: 1.5 * (node is scene.node)
+    scene.run(scene.client.put("a", "1"))
+    scene.fleet.run(10)
+    assert not watch.is_closed
+
+
+def test_a_silent_node_loses_calls_and_watches(scene):
+    scene.follow()
+    scene.node.pause()
+    assert scene.run(scene.client.put("quiet/a", "1")) < 1.4
+    scene.fleet.run(4)
+    assert scene.mirror["a"].text == "1"
+
+
+def test_a_newcomer_waits_as_long_as_full_nodes_ask(scene):
+    for site in scene.fleet.servers.sites.values():
+        site.connections_limit = 0
+        scene.fleet.world.clock.callLater(8, setattr, site, "connections_limit", 100)
+    assert scene.run(scene.client.get("a")) > 8
+    assert len(scene.paths) <= 3 * 4 + 1
+
+
+def test_clients_spread_their_renewals_and_their_second_nodes(scene):
+    callers = [SimulatedClient(scene.driver, scene.fleet.endpoints)._caller for _ in range(60)]
+    assert len({caller.endpoints.in_order() for caller in callers}) == 6
+    assert {int(4 * caller.scope.child().phase) for caller in callers} == {0, 1, 2, 3}
+
+
+def test_a_client_does_not_leave_a_slow_node_for_a_full_one(scene):
+    scene.follow()
+    for site in scene.fleet.servers.sites.values():
+        site.connections_limit = 0
+    scene.fleet.routes.work_seconds = lambda node: 3 * (node is scene.node)
+    scene.run(scene.client.put("a", "1"))
+    assert scene.paths.count("/v1/kv/a") == 1
+
+
+def test_after_an_overload_a_client_still_gets_past_two_silent_nodes(scene):
+    scene.follow()
+    lease = []
+    scene.run(_keep_lease(scene.client, lease))
+    caller = scene.client._caller
+    caller.probes.overloaded_until, last = float("inf"), caller.endpoints.in_order()[-1]
+    scene.fleet.routes.work_seconds = lambda node: 0 if last.endswith(node.http_address) else 100
+    scene.fleet.run(20)
+    assert lease[0].is_held
+
+
+async def _keep_lease(client, leases):
+    leases.append((await client.lease(15)).start_keepalive())
+
+
+def test_a_stranger_that_asks_for_a_login_does_not_stop_writes(scene):
+    page = b"HTTP/1.1 401 Unauthorized\r\nContent-Type: text/html\r\nContent-Length: 0\r\n\r\n"
+    scene.fleet.routes.proxy_response = lambda connection: page if connection.node is scene.node else None
+    scene.client._caller.credentials = Credentials.of_password("ann", "secret")
+    assert scene.run(scene.client.put("a", "1")) < 1
