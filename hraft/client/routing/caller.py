@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 from msgspec.structs import replace
 
 from hraft.client.credentials import Credentials
-from hraft.client.drivers.interface import LONGEST_WAIT_SECONDS, Driver, NoResponse, NotSent
+from hraft.client.drivers.interface import LONGEST_WAIT_SECONDS, Driver, NoResponse, NotSent, response_timeout
 from hraft.client.errors import BadResponse, ClientError, OutcomeUnknown, Refused, Unavailable
 from hraft.client.routing.batches import Batches
 from hraft.client.routing.clusters import TWO_CLUSTERS, WRONG_CLUSTER, has_ids, has_same_ids
@@ -68,7 +68,7 @@ class Caller:
         #: It ends when the client is closed.
         self.scope = Scope(driver, self.log)
         self.credentials = credentials
-        #: Why the last attempt of any call has failed, or None after a response. For messages to a waiting user.
+        #: Why the last attempt of any call has failed or is late, or None after a response. For messages to a waiting user.
         self.last_error: str | None = None
         #: The node that received the last request.
         self.last_url = ""
@@ -79,7 +79,7 @@ class Caller:
         #: When to open new connections, if no node has served a request until then.
         self.reconnect_at = inf
         self.response_times = ResponseTimes()
-        self.probes = Probes(self.scope, endpoints)
+        self.probes = Probes(self.scope, endpoints, self._note_late)
         self.calls_in_progress: set[object] = set()
         self.key_paths = KeyPaths(self.exchange)
         self.batches = Batches(self.scope, self.key_paths.send, has_login=credentials is not None)
@@ -188,6 +188,9 @@ class Caller:
                 if response.status == 200 and response.cluster == self.endpoints.cluster:
                     members = read_cluster(response.body).members
                     self.endpoints.members_reported([each.http_address for each in members if each.http_address], url)
+
+    def _note_late(self, url: str, seconds: float) -> None:
+        self.last_error = f"{url}: {response_timeout(seconds)}"
 
     def log_failure(self, url: str, reason: str) -> None:
         """Note why a node did not serve a request. There is a warning if none does."""

@@ -51,7 +51,9 @@ class _Probe:
 class Probes:
     """The requests with which one client finds out which nodes respond. They have no credentials."""
 
-    def __init__(self, scope: Scope, endpoints: EndpointList) -> None:
+    def __init__(self, scope: Scope, endpoints: EndpointList, on_late: Callable[[str, float], None]) -> None:
+        """`on_late` gets the address and the duration of each attempt whose response is late."""
+        self.on_late = on_late
         self.scope = scope
         self.endpoints = endpoints
         self._driver = scope.driver
@@ -167,6 +169,8 @@ class Wait:
         probes, now = self._probes, self._probes.scope.driver.seconds()
         if now >= self._deadline - 0.001 or probes.scope.reason is not None:
             return 0.0
+        if self._look_at == self._sent_at + self._silence_seconds:
+            probes.on_late(self._url, self._silence_seconds)
         late_seconds, lag_seconds = now - self._sent_at - self._silence_seconds, now - self._look_at
         for probe in self._own:
             if probe.wins_at <= now:
