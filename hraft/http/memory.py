@@ -2,6 +2,7 @@
 
 Each connection has its own limits, but thousands of connections may reach them at the same time. Amounts up to
 UNCOUNTED_BYTES per connection are not counted, so small requests are always served.
+With very many connections, that amount is lower for requests.
 """
 
 from __future__ import annotations

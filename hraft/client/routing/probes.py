@@ -28,8 +28,10 @@ _PROBES_COUNT = 3
 _SHARED_SECONDS = 3.0
 #: An attempt gets this much more time if the other node cannot serve either. Perhaps both wait for an election.
 _NOT_READY_SECONDS = 0.5
-#: A response to a probe that takes longer than this shows an overload, which the client then expects for the second time.
-_SLOW_SECONDS, _OVERLOAD_SECONDS = 0.5, 30.0
+#: A probe that takes longer than this shows an overload.
+_SLOW_SECONDS = 0.5
+#: How long the client expects an overload to last.
+_OVERLOAD_SECONDS = 30.0
 #: The watches of a node end when it has not responded for so long, although another one has.
 _WATCH_SECONDS = 3.0
 #: A timer that is later than this shows that the program itself is busy. Then it causes the delay, because a request on a
