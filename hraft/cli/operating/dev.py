@@ -23,6 +23,8 @@ from hraft.server.node_process import NodeProcess
 
 NODES_COUNT = 3
 FIRST_HTTP_PORT, FIRST_RAFT_PORT = 11000, 12000
+#: The distance to the next choice for a port that is in use. Nodes that are started by hand often have the ports in between.
+_PORTS_STEP = 100
 #: How often the command checks whether a node has ended.
 _LOOK_SECONDS = 0.2
 
@@ -51,7 +53,7 @@ def _run(directory: Path | None) -> None:
         if directory is None:
             directory = Path(stack.enter_context(TemporaryDirectory(prefix="hraft-dev-")))
         directory.mkdir(parents=True, exist_ok=True)
-        nodes = _create_nodes(directory)
+        nodes = _create_nodes(directory, stack)
         stack.callback(_stop, nodes)
         try:
             _start(nodes)
@@ -66,13 +68,12 @@ def _exit(number: int, frame: object) -> NoReturn:
     sys.exit(128 + number)
 
 
-def _create_nodes(directory: Path) -> list[NodeProcess]:
+def _create_nodes(directory: Path, stack: ExitStack) -> list[NodeProcess]:
     """Return the nodes, with the usual ports or with free ones where these are in use."""
-    with ExitStack() as probes:
-        http_ports, raft_ports = (
-            [probes.enter_context(_free_port(first + number)).getsockname()[1] for number in range(NODES_COUNT)]
-            for first in (FIRST_HTTP_PORT, FIRST_RAFT_PORT)
-        )
+    http_ports, raft_ports = (
+        [stack.enter_context(_reserve_port(first + number)).getsockname()[1] for number in range(NODES_COUNT)]
+        for first in (FIRST_HTTP_PORT, FIRST_RAFT_PORT)
+    )
     nodes = []
     for number, (http_port, raft_port) in enumerate(zip(http_ports, raft_ports, strict=True)):
         data = directory / f"node{number}"
@@ -83,12 +84,21 @@ def _create_nodes(directory: Path) -> list[NodeProcess]:
     return nodes
 
 
-def _free_port(port: int) -> socket.socket:
-    """Listen on this port, or on any free port if it is in use."""
-    try:
-        return socket.create_server(("localhost", port))
-    except OSError:
-        return socket.create_server(("localhost", 0))
+def _reserve_port(usual_port: int) -> socket.socket:
+    """Find a free TCP port, the usual one if possible. Return a socket that holds the UDP port with the same number.
+
+    That keeps another `hraft dev` away while the node starts or is killed. Otherwise its nodes could join this cluster.
+    """
+    for port in range(usual_port, 2**15, _PORTS_STEP):
+        reservation = socket.socket(type=socket.SOCK_DGRAM)
+        try:
+            reservation.bind(("localhost", port))
+            socket.create_server(("localhost", port)).close()
+            return reservation
+        except OSError as error:
+            reservation.close()
+            reason = error.strerror
+    raise HraftError(f"cannot find a free port on localhost: {reason}")
 
 
 def _start(nodes: list[NodeProcess]) -> None:

@@ -8,11 +8,13 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from typing import IO
 
 import pytest
 
+from hraft.cli.operating.dev import _create_nodes
 from tests.support.processes import PATIENCE_SECONDS, ProcessCluster
 
 
@@ -97,6 +99,12 @@ def test_three_nodes_in_one_terminal(cluster: ProcessCluster, terminals: list[Te
     assert "hello\n" == terminals[-1].hraft("get", "greeting")
     assert 128 + signal.SIGQUIT == terminals[-1].stop(signal.SIGQUIT)
     assert [] == [number for number in terminals[-1].node_processes() if Path(f"/proc/{number}").exists()]
+
+
+def test_two_commands_choose_other_ports_even_while_their_nodes_do_not_run(tmp_path):
+    with ExitStack() as stack:
+        nodes = [*_create_nodes(tmp_path / "first", stack), *_create_nodes(tmp_path / "second", stack)]
+        assert 6 == len({node.url for node in nodes})
 
 
 def test_a_node_that_cannot_start(cluster: ProcessCluster, terminals: list[Terminal]) -> None:
