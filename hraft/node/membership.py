@@ -409,13 +409,20 @@ class MembershipChanges:
         node = self._node
         if node_id == node.state.node_id:
             return ChangeOutcome(0, node_id)
-        await self._retry(lambda: node.transfer(node_id or None))
+        await self._retry(lambda: self._begin_transfer(node_id))
         await self._conditions.until(lambda: node.role is not Role.LEADER and node.leader_id is not None, self._timeout_seconds)
         if node.role is Role.LEADER:
             raise ChangeRefused(
                 f"{node_id or 'no other voter'} did not take over in time: {node.state.node_id} is still the leader"
             )
         return ChangeOutcome(0, node.leader_id or "")
+
+    def _begin_transfer(self, node_id: str) -> None:
+        """Writes wait during a transfer, so none begins to a voter that does not respond."""
+        follower = self._node.status().followers.get(node_id) if node_id in self._node.configuration.voters else None
+        if follower is not None and follower.ticks_since_contact >= self._election_timeout_ticks:
+            raise _not_now(f"{name_of(node_id)!r} does not respond, so it cannot take over")
+        self._node.transfer(node_id or None)
 
     async def _retry(self, begin: Callable[[], _T]) -> _T:
         """Call `begin`, and retry while it is refused temporarily. Raises ChangeRefused and NotLeader."""

@@ -129,6 +129,11 @@ class MembershipChangeTests(SynchronousTestCase):
         self.assertIn("node2 did not take over in time: node0 is still the leader", self.refusal(outcome))
         self.assertIsNone(self.cluster.write("a", "1").error)
 
+    def test_no_transfer_begins_to_a_node_that_is_known_to_be_silent(self):
+        self.node2.crash()
+        self.change(MemberChange.TRANSFER, "node2")
+        self.assertIn("'node2' does not respond", self.refusal(self.change(MemberChange.TRANSFER, "node2")))
+
     def test_the_leader_is_cut_off_with_the_change(self) -> None:
         """The outcome is unknown, and a client that retries gets the result."""
         self.cluster.network.isolate("node0", self.cluster.members)
