@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from importlib import import_module
 from itertools import count
 from math import inf
@@ -23,6 +24,7 @@ from msgspec.structs import replace
 
 from hraft import limits
 from hraft.client.calls import Calls
+from hraft.client.drivers.interface import NoThread
 from hraft.client.errors import BadResponse, ClientError, Closed, Compacted, Refused, Unavailable
 from hraft.client.mirrors.cache import Cache, Pairs, Position, State, name_of
 from hraft.client.mirrors.change_queue import ChangeQueue
@@ -108,7 +110,7 @@ class Follower:
         self._cache_tried = self._driver.latch()
         #: The state in the cache, until then.
         self._cached: State | None = None
-        self._has_inherited = False
+        self._is_cache_missing = self._has_inherited = False
 
     @property
     def age_seconds(self) -> float:
@@ -122,7 +124,7 @@ class Follower:
     async def __aenter__(self) -> Self:
         deadline = self._driver.seconds() + self._start_timeout_seconds
         if not await self._begin_with_cache():
-            self._take(await self._read(deadline))
+            await self._read_or_find_cache(deadline)
         self._show_all()
         self._check_start()
         self._start()
@@ -213,6 +215,7 @@ class Follower:
         outage = problem = None
         try:
             found = await self._cache.read()
+            self._is_cache_missing = found is None
             self._cached, problem = (found, None) if isinstance(found, State) else (None, found)
             try:
                 if found is not None:
@@ -234,6 +237,22 @@ class Follower:
             text = "the mirror of %r begins with the cache %s, whose age is %.0f s: %s"
             self._scope.log.write("warning", text, prefix, path, self.age_seconds, outage)
         return self._pairs is not None
+
+    async def _read_or_find_cache(self, deadline: float) -> None:
+        """Take the keys of a node. A mirror without keys begins with its cache if another process writes that meanwhile."""
+        if self._is_cache_missing and self._cache is not None and self._pairs is None:
+            scope = self._scope.child()
+            try:
+                with suppress(NoThread):
+                    self._driver.start(partial(_end_when_written, scope, self._cache))
+                return self._take(await self._read(deadline, scope=scope))
+            except Closed:
+                self._scope.check()
+            finally:
+                scope.end(RELEASED)
+            if await self._begin_with_cache():
+                return None
+        return self._take(await self._read(deadline))
 
     def _begin_with(self, state: State) -> None:
         self._cluster, self._revision = state.position
@@ -346,7 +365,9 @@ class Follower:
             try:
                 if must_read:
                     if self._cache_tried.is_set() or not await self._begin_with_cache() or not self._has_read:
-                        self._take(await self._read(float("inf")))
+                        await self._read_or_find_cache(inf)
+                    if not self._has_read:  # It has found the cache.
+                        continue
                     must_read, read_at = False, self._driver.seconds()
                 if self._cache is not None:
                     self._cache.start()
@@ -461,6 +482,13 @@ class Follower:
             self._changes.add(revision, events)
         self._note_change()
         self._report()
+
+
+async def _end_when_written(scope: Scope, cache: Cache) -> None:
+    while scope.reason is None:
+        await scope.pause(CACHE_START_SECONDS)
+        if scope.reason is None and await cache.read() is not None:
+            scope.end(RELEASED)
 
 
 def difference(old: Pairs, new: Pairs, revision: int) -> list[Event]:

@@ -120,6 +120,23 @@ class StartTests(CacheTestCase):
         self.cluster.faults.append(self.cluster.say(401, "unauthorized"))
         self.fails(LoginNeeded, self.mirror().__aenter__())
 
+    def test_it_begins_with_a_file_that_another_process_writes_during_its_wait(self):
+        for size, failing in (("2", self.cluster.down), ("3", self.cluster.stopped)):
+            before, content = self.cached_size(), self.path.read_bytes()
+            self.path.unlink()
+            failing.update(self.cluster.nodes)
+            starting = self.begin(self.mirror().__aenter__())
+            self.cluster.advance(4)
+            self.path.write_bytes(content)
+            self.cluster.advance(2 * CACHE_START_SECONDS + 1)
+            mirror = self.successResultOf(starting)
+            self.assertEqual({"size": before}, texts(mirror))
+            self.put(size)
+            failing.clear()
+            self.cluster.advance(30)
+            self.assertEqual({"size": size}, texts(mirror))
+            mirror.close()
+
     def test_without_a_file_it_waits_for_the_nodes(self):
         self.path.unlink()
         self.kill_all()
