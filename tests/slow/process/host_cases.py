@@ -18,6 +18,7 @@ import signal
 import subprocess
 import threading
 import time
+import warnings
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -27,6 +28,9 @@ atexit.register(lambda: [hook() for hook in last_hooks])
 
 from hraft import BlockingClient, Closed, LockLost, OutcomeUnknown  # noqa: E402
 
+if sys.argv[2] in ("handler_gives_back_and_exits", "limits_at_the_grant", "signals_beside_writers"):
+    # Python warns if the exception of a handler arrives between the creation of a coroutine and its first step.
+    warnings.filterwarnings("ignore", "coroutine .* was never awaited")
 faulthandler.dump_traceback_later(50, exit=True)
 PARENT = os.getpid()
 KEY = f"{PARENT}-{time.time()}"
