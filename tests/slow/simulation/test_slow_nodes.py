@@ -6,6 +6,7 @@ from contextlib import closing
 import pytest
 
 from hraft import Credentials
+from hraft.client.drivers.interface import CONNECT_TIMEOUT, NotSent
 from hraft.client.routing.probes import PROBE_PATH
 from hraft.simulation.hosting.client_driver import SimulatedClient
 from tests.support.simulated_fleet import Fleet, Program
@@ -160,3 +161,32 @@ def test_a_stranger_that_asks_for_a_login_does_not_stop_writes(scene):
     scene.fleet.routes.proxy_response = lambda connection: page if connection.node is scene.node else None
     scene.client._caller.credentials = Credentials.of_password("ann", "secret")
     assert scene.run(scene.client.put("a", "1")) < 1
+
+
+def test_mirrors_that_lose_their_node_do_not_connect_at_the_same_moment(scene):
+    for _ in range(20):
+        scene.run(scene.client.mirror("quiet/").__aenter__())
+    scene.fleet.run(20)
+    scene.node.crash()
+    counts = []
+    for _ in range(8):
+        scene.fleet.world.run(0.25)
+        counts.append(len(scene.driver.watches) - 20 - sum(counts))
+    assert sum(counts) == 20
+    assert max(counts) <= 10
+
+
+def test_a_renewal_stays_with_a_node_that_responds_but_has_no_time_for_a_new_connection(scene):
+    async def stall_once(method, url, *rest):
+        if url.endswith("/keepalive"):
+            renewals.append(url)
+            if len(renewals) == 1:
+                await scene.client.get("a")
+                raise NotSent(CONNECT_TIMEOUT, has_timed_out=True)
+        return await send(method, url, *rest)
+
+    renewals, send, scene.driver.send = [], scene.driver.send, stall_once
+    scene.run(_keep_lease(scene.client, leases := []))
+    scene.fleet.run(12)
+    assert leases[0].is_held
+    assert len(renewals) > 1 == len(set(renewals))
