@@ -53,8 +53,6 @@ _CONTACT_SECONDS = 2.0
 _RECONNECT_SECONDS = 2.0
 #: If a node has responded within this time, and takes no new connection, it is more likely busy than gone.
 _HEARD_SECONDS = 10.0
-#: The part of a short deadline for which an attempt stays open while no node responds.
-_PATIENT_SHARE = 0.35
 
 
 class Caller:
@@ -192,10 +190,6 @@ class Caller:
     def _note_late(self, url: str, seconds: float) -> None:
         self.last_error = f"{url}: {response_timeout(seconds)}"
 
-    def log_failure(self, url: str, reason: str) -> None:
-        """Note why a node did not serve a request. There is a warning if none does."""
-        self.log.failed(url, reason, (*self.endpoints.urls, *self.endpoints.members))
-
     def check_safe(self, url: str) -> None:
         """Raise Unavailable if credentials would be sent without TLS although all configured endpoints have it."""
         if self.credentials is not None and self.endpoints.is_downgrade(url):
@@ -222,12 +216,6 @@ class Caller:
                 return await self._exchange(url, request, renewed, min(silence_seconds, remaining_seconds), deadline, scope)
         return response
 
-    def _end_of_patience(self, now: float, deadline: float) -> float:
-        """Near the deadline of a call, leave time for other attempts: probes can be lost, too."""
-        seconds, timeouts = deadline - now, self.timeouts
-        is_near = seconds < 0.99 * timeouts.timeout_seconds or timeouts.deadline_seconds < 2 * timeouts.timeout_seconds
-        return now + seconds * _PATIENT_SHARE if is_near else deadline
-
     async def _exchange(
         self, url: str, request: Request, credentials: Credentials | None, silence_seconds: float, deadline: float, scope: Scope
     ) -> Response:
@@ -242,11 +230,11 @@ class Caller:
         if request.cluster is not None:
             headers[_HEADER] = request.cluster
         now = self.driver.seconds()
-        until = deadline if scope.is_background else self._end_of_patience(now, deadline)
+        until = deadline if scope.is_background else self.timeouts.end_of_patience(now, deadline)
         wait = Wait(self.probes, url, now, silence_seconds, until, scope.is_background and not request.is_streamed)
         patience = wait.more_seconds if now + silence_seconds < until else None
         if scope.is_background and request.is_streamed and self.probes.has_heard(url, now - _HEARD_SECONDS):
-            # It would need a new connection to any other node, too.
+            # It would need a new connection to any other node, too. It keeps its patience, which lifts the limit for a handshake.
             silence_seconds = max(0.001, min(deadline - now, CLIENT_TIMEOUT_SECONDS))
         stream = await self.driver.send(request.method, target, headers, request.body, silence_seconds, scope, patience)
         silence_seconds = max(silence_seconds, wait.responded())  # A slow node is slow with the body, too.
@@ -483,7 +471,7 @@ class _Call:
         caller = self._caller
         caller.last_error = self._last_error
         if verdict is not Verdict.REDIRECT and not has_redirected:
-            caller.log_failure(url, self._last_error)
+            caller.probes.log_failure(url, self._last_error)
             caller.probes.check_members(url)
         refused_until = self._started_at + self._scope.refused_seconds
         caller.waiting_until = min(self._deadline, refused_until) if self._is_refused_everywhere else self._deadline

@@ -146,7 +146,11 @@ class Probes:
         except ClientError as error:
             reason = str(error)
         if not endpoints.member_checked(url, cluster) and self.scope.reason is None:
-            self.scope.log.failed(url, f"{url}: {reason}", (*endpoints.urls, *endpoints.members))
+            self.log_failure(url, f"{url}: {reason}")
+
+    def log_failure(self, url: str, reason: str) -> None:
+        """Note why a node did not serve a request. There is a warning if none does."""
+        self.scope.log.failed(url, reason, (*self.endpoints.urls, *self.endpoints.members))
 
 
 class Wait:

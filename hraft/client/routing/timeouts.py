@@ -21,6 +21,8 @@ CLIENT_RETRY_FIRST_SECONDS = 0.05
 CLIENT_RETRY_LAST_SECONDS = 1.0
 #: The pause for a full node stops growing after so many rounds.
 _BUSY_ROUNDS_COUNT = 4
+#: The part of a short deadline for which an attempt stays open while no node responds.
+_PATIENT_SHARE = 0.35
 
 
 class Timeouts(Struct, frozen=True):
@@ -36,6 +38,15 @@ class Timeouts(Struct, frozen=True):
                 raise TypeError(f"{name} must be a number of seconds, and not {type(seconds).__name__} {seconds!r:.80}")
             if seconds != seconds:
                 raise ValueError(f"{name} must be a number of seconds, and not nan")
+
+    def end_of_patience(self, now: float, until: float) -> float:
+        """Return when to give up an attempt that may last `until` then, if no node responds to a probe either.
+
+        Near the deadline of the call, which has then shortened the attempt, leave time for others: probes can be lost, too.
+        """
+        seconds = until - now
+        is_near = seconds < 0.99 * self.timeout_seconds or self.deadline_seconds < 2 * self.timeout_seconds
+        return now + seconds * _PATIENT_SHARE if is_near else until
 
 
 class ResponseTimes:
