@@ -33,7 +33,7 @@ def to_bytes(given: str | bytes, what: str = "a key or value") -> bytes:
 
 def to_integer(given: object, what: str) -> int:
     """Return an integer unchanged. Raises TypeError for other types, including bool."""
-    if isinstance(given, SupportsIndex) and not isinstance(given, bool):
+    if type(given) is int or (isinstance(given, SupportsIndex) and not isinstance(given, bool)):  # A protocol is slow.
         return index(given)
     own_id = getattr(given, "id", None)
     hint = f"; pass its id: {own_id}" if isinstance(own_id, int) else ""
@@ -45,7 +45,7 @@ def to_seconds(given: object) -> int:
     seconds = given.total_seconds() if isinstance(given, timedelta) else given
     if isinstance(seconds, float) and isfinite(seconds):
         return ceil(seconds)
-    if isinstance(seconds, SupportsIndex) and not isinstance(seconds, bool):
+    if type(seconds) is int or (isinstance(seconds, SupportsIndex) and not isinstance(seconds, bool)):
         return index(seconds)
     raise TypeError(f"ttl_seconds must be a finite number or a timedelta, and not {_shown(given)}")
 

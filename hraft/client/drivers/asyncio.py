@@ -279,7 +279,7 @@ class _Connector(aiohttp.TCPConnector):
 
     async def connect(self, req: aiohttp.ClientRequest, *arguments: Any, **options: Any) -> aiohttp.connector.Connection:
         """Take the newest idle connection. With the oldest, all would stay in use, even if one is enough."""
-        if isinstance(idle := getattr(self, "_conns", {}).get(req.connection_key), deque):
+        if len(self._idle) > 1 and isinstance(idle := getattr(self, "_conns", {}).get(req.connection_key), deque):
             idle.rotate()
         try:
             connection = await super().connect(req, *arguments, **options)

@@ -157,8 +157,7 @@ class BlockingDriver:
         self._chance = random.Random()
         self.process_id = os.getpid()
 
-    def seconds(self) -> float:
-        return monotonic_seconds()
+    seconds = staticmethod(monotonic_seconds)
 
     wall_seconds = staticmethod(time.time)
 

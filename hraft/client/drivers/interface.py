@@ -12,6 +12,7 @@ import sys
 import time
 from collections.abc import Callable, Coroutine, Mapping
 from contextvars import ContextVar
+from functools import partial
 from typing import Any, Protocol, TypeAlias, TypeVar
 
 from hraft import limits
@@ -29,12 +30,10 @@ LONGEST_WAIT_SECONDS = 86_400.0
 OWN_CONNECTION = ("Connection", "close")
 
 
-def monotonic_seconds() -> float:
-    """Return the time of a monotonic clock. On Linux it includes the time for which the machine was suspended, as leases do."""
-    return time.clock_gettime(_CLOCK) if _CLOCK is not None else time.monotonic()
-
-
 _CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", None)
+#: Returns the time of a monotonic clock. On Linux it includes the time for which the machine was suspended, as leases do.
+#: Each call of the client reads it a dozen times, so it is no function of Python.
+monotonic_seconds: Callable[[], float] = time.monotonic if _CLOCK is None else partial(time.clock_gettime, _CLOCK)
 
 
 class NoResponse(ClientError):

@@ -510,13 +510,11 @@ def test_other_processes_do_not_need_the_secrets_in_the_environment(monkeypatch:
 
 
 @needs("linux", hasattr(time, "CLOCK_BOOTTIME"), "only Linux has CLOCK_BOOTTIME")
-def test_leases_expire_while_the_machine_is_suspended(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_leases_expire_while_the_machine_is_suspended() -> None:
     """The clock of a lease must include the time of a suspension. time.monotonic does not."""
-    suspended_seconds = 1e6
-    real = time.clock_gettime
-    monkeypatch.setattr(time, "clock_gettime", lambda clock: real(clock) + suspended_seconds * (clock == time.CLOCK_BOOTTIME))
     for client in (AsyncioClient("localhost:1"), BlockingClient("localhost:1")._wrapped, TwistedClient("localhost:1")):
-        assert client._caller.driver.seconds() >= suspended_seconds
+        clock = client._caller.driver.seconds
+        assert (time.clock_gettime, time.CLOCK_BOOTTIME) == (clock.func, *clock.args)
 
 
 def test_a_cancellation_that_arrives_with_the_result() -> None:
