@@ -119,3 +119,13 @@ def test_among_many_clients_only_regular_renewals_wait_for_others():
     assert b"200 OK" in client.received()
     client.send(request)
     assert b"200 OK" in client.received()
+
+
+def test_the_end_of_leases_waits_for_gathered_renewals():
+    served, seen = Served(), []
+    request, client = renewal(served), [ask(served, READ)[0] for _ in range(GATHERING_COUNT)][-1]
+    served.clock.advance(5)
+    client.send(request)
+    served.site.after_renewals(lambda: seen.append(client.received()))
+    served.clock.advance(0)
+    assert b"200 OK" in seen[0]

@@ -163,15 +163,16 @@ def test_a_stranger_that_asks_for_a_login_does_not_stop_writes(scene):
     assert scene.run(scene.client.put("a", "1")) < 1
 
 
-def test_mirrors_that_lose_their_node_do_not_connect_at_the_same_moment(scene):
+def test_mirrors_that_lose_their_connections_do_not_connect_at_the_same_moment(scene):
     for _ in range(20):
         scene.run(scene.client.mirror("quiet/").__aenter__())
     scene.fleet.run(20)
-    scene.node.crash()
+    for watch in scene.driver.watches:
+        watch.close()
     counts = []
     for _ in range(8):
         scene.fleet.world.run(0.25)
-        counts.append(len(scene.driver.watches) - 20 - sum(counts))
+        counts.append(sum(path.startswith("/v1/watch") for path in scene.paths) - 20 - sum(counts))
     assert sum(counts) == 20
     assert max(counts) <= 10
 
