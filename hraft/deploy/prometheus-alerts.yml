@@ -177,11 +177,14 @@ groups:
           summary: "cluster {{ $labels.cluster }}: {{ $labels.instance }} uses more than 90 % of its open files"
           runbook: docs/operating.md#open-files
       - alert: HraftConnectionsRunOut
-        expr: hraft_http_connections / hraft_http_connections_limit >= 0.6
+        expr: >-
+          hraft_http_connections / hraft_http_connections_limit >= 0.6
+          or (hraft_http_connections / hraft_http_connections_limit >= 0.375
+          and hraft_http_watchers / hraft_http_connections_limit >= 0.375)
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "cluster {{ $labels.cluster }}: {{ $labels.instance }} uses 60 % or more of its connections"
+          summary: "cluster {{ $labels.cluster }}: {{ $labels.instance }} lacks the connections for the clients of a failed node"
           runbook: docs/operating.md#many-programs
       - alert: HraftCertificateEnds
         expr: hraft_certificate_expires_timestamp_seconds - time() < 14 * 24 * 3600

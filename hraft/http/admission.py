@@ -11,12 +11,18 @@ from hraft import limits
 
 #: A new connection is not considered idle before this time.
 HTTP_GRACE_SECONDS = 0.1
+#: How long a full node waits for the request of a guest, or takes the calls of one with gRPC.
+GUEST_SECONDS = 2.0
+#: The part of HTTP_REFUSED_COUNT that guests may use.
+GUESTS_COUNT = limits.HTTP_REFUSED_COUNT * 3 // 4
+#: Clients of gRPC come back at once after a visit, even without a call. After a refusal, they pause.
+GRPC_GUESTS_COUNT = GUESTS_COUNT // 2
 
 # These two match the first bytes of a request, because to parse it would be a large part of the work that has to wait.
 #: The renewal or the end of a lease, or a batch of renewals.
 RENEWAL = re.compile(rb"(?:POST|DELETE) /v(?:1/leases/\d|3/lease/keepalive |1/batch (?is:.{0,1000}\npriority: u=0))")
-#: A full node must not be restarted for that, or vanish from the monitoring.
-MONITORING = re.compile(rb"GET /(?:livez|readyz|metrics)[ ?]")
+#: A full node must not be restarted for that, or vanish from the monitoring. The probes of clients are meant to be refused.
+MONITORING = re.compile(rb"GET /(?:livez|readyz|health|metrics|v1/status|v1/cluster)[ ?/](?!(?is:.{0,1000}\npriority: u=7))")
 
 
 class Standing(IntEnum):

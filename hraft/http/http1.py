@@ -32,7 +32,17 @@ from twisted.web.server import version
 from zope.interface import implementer
 
 from hraft import limits
-from hraft.http.admission import ASKED, HOLDING, HTTP_GRACE_SECONDS, MONITORING, NEW, RENEWAL, SERVED, Standing, standing_after
+from hraft.http.admission import (
+    ASKED,
+    GUEST_SECONDS,
+    HOLDING,
+    HTTP_GRACE_SECONDS,
+    NEW,
+    RENEWAL,
+    SERVED,
+    Standing,
+    standing_after,
+)
 from hraft.http.http2 import PREFACE, Application, Http2Connection
 from hraft.http.memory import UNCOUNTED_BYTES, MemoryBudget
 from hraft.http.messages import CLOSE, CLUSTER, Request, Response, address_of, chunk, encode_response
@@ -56,8 +66,6 @@ PIPELINED_SECONDS = SLICE_SECONDS
 REFUSED_LINGER_SECONDS = 2.0
 #: How long a closing connection may take to deliver what was written to it, unless that is the end of a large response.
 HTTP_CLOSE_TIMEOUT_SECONDS = 15.0
-#: How long a full node waits for the request of a guest.
-GUEST_SECONDS = 2.0
 #: With so many connections, a renewal that follows such a pause waits for others.
 GATHERING_COUNT, _REGULAR_SECONDS = 200, 0.5
 
@@ -87,6 +95,8 @@ class Site(Protocol):
     renewals: Renewals
     memory: MemoryBudget
     common: ServerHeaders
+
+    def admits_guest(self, data: bytes) -> bool: ...
 
     def opened(self, connection: Connection, is_guest: bool = False) -> None: ...
 
@@ -352,14 +362,14 @@ class HttpConnection(protocol.Protocol):
             # With a `haproxy:` endpoint, the address is only known when the first data has arrived.
             self._requests.peer = address_of(self.transport.getPeer())
             if self._refusal is not None:
-                if not (self._is_guest and (RENEWAL.match(data) or MONITORING.match(data))):
+                if not (self._is_guest and self._site.admits_guest(data)):
                     self.refuse(self._refusal)
                     return
                 self._refusal, self._is_last = None, True
         if self._state is IDLE:
             self._scheduler = self._site.renewals if RENEWAL.match(data) else self._site.scheduler
         if not self._has_asked and self._requests.unread[:4] == PREFACE and self._api.http2 is not None:
-            self._continue_with(Http2Connection(self._site, self._api.http2), bytes(self._requests.unread))
+            self._continue_with(Http2Connection(self._site, self._api.http2, self._is_guest), bytes(self._requests.unread))
         elif self._current_request is not None or self._later is not None:
             self._set_reading()
         elif self._scheduler is self._site.renewals and self._may_gather(data):

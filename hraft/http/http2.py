@@ -33,7 +33,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from hraft import limits
-from hraft.http.admission import ASKED, HOLDING, NEW, SERVED, Standing
+from hraft.http.admission import ASKED, GUEST_SECONDS, HOLDING, NEW, SERVED, Standing
 from hraft.http.h2_state import H2State
 from hraft.http.memory import UNCOUNTED_BYTES, MemoryBudget
 from hraft.http.messages import address_of
@@ -115,7 +115,7 @@ class Site(Protocol):
     scheduler: Scheduler
     memory: MemoryBudget
 
-    def opened(self, connection: Any) -> None: ...
+    def opened(self, connection: Any, is_guest: bool = False) -> None: ...
 
     @property
     def waits_for(self) -> Callable[[Any, Standing], None]: ...
@@ -203,8 +203,11 @@ class Http2Connection(protocol.Protocol):
 
     transport: Any
 
-    def __init__(self, site: Site, application: Application) -> None:
+    def __init__(self, site: Site, application: Application, is_guest: bool = False) -> None:
         self._site = site
+        self._is_guest = is_guest
+        #: Ends the visit of a guest.
+        self._visit: IDelayedCall | None = None
         self._clock = site.clock
         self._scheduler = site.scheduler
         self._memory = site.memory
@@ -256,11 +259,21 @@ class Http2Connection(protocol.Protocol):
         lose_after(self.transport, VANISHED_SECONDS)
         self.transport.registerProducer(self, True)
         self._peer = address_of(self.transport.getPeer())
-        self._site.opened(self)
+        self._site.opened(self, self._is_guest)
+        if self._is_guest:
+            self._visit = self._clock.callLater(GUEST_SECONDS, self._dismiss_guest)
         self._note_use(NEW)
         self._h2.initiate_connection()
         self._h2.increment_flow_control_window(CONNECTION_WINDOW_BYTES)
         self._plan_send()
+
+    def _dismiss_guest(self) -> None:
+        self._visit = None
+        if self._is_finishing:
+            self._close(None)
+        else:
+            self._visit = self._clock.callLater(CLOSE_TIMEOUT_SECONDS, self._dismiss_guest)
+            self.finish(False)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._is_closing = True
@@ -272,10 +285,10 @@ class Http2Connection(protocol.Protocol):
         self._close(None)
 
     def _stop(self) -> None:
-        for call in (self._timer, self._later):
+        for call in (self._timer, self._later, self._visit):
             if call is not None:
                 call.cancel()
-        self._timer = self._later = None
+        self._timer = self._later = self._visit = None
         self._unread.clear()
         self._ready.clear()
         self._blocked.clear()
@@ -290,7 +303,7 @@ class Http2Connection(protocol.Protocol):
     def turn(self) -> tuple[Standing, float] | None:
         """As that of `HttpConnection`: None while the node works for the client."""
         is_busy = any(stream.receiver is not None and stream.receiver.is_busy for stream in self._streams.values())
-        return None if is_busy or self._is_closing else (self._standing, self._idle_since_seconds)
+        return None if is_busy or self._is_closing or self._is_guest else (self._standing, self._idle_since_seconds)
 
     def _note_use(self, standing: Standing) -> None:
         if not self._is_closing:

@@ -9,19 +9,30 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IAddress, IProtocolNegotiationFactory, IReactorTime
 from twisted.internet.protocol import ServerFactory
+from twisted.logger import Logger
 from twisted.web.resource import Resource
 from zope.interface import implementer
 
 from hraft import limits
-from hraft.http.admission import HTTP_GRACE_SECONDS, NEW, IdleConnections, Standing
+from hraft.http.admission import (
+    GRPC_GUESTS_COUNT,
+    GUESTS_COUNT,
+    HTTP_GRACE_SECONDS,
+    MONITORING,
+    NEW,
+    RENEWAL,
+    IdleConnections,
+    Standing,
+)
 from hraft.http.http1 import Answering, Connection, HttpConnection, ServerHeaders
-from hraft.http.http2 import Http2Connection
+from hraft.http.http2 import PREFACE, Http2Connection
 from hraft.http.memory import MemoryBudget
 from hraft.http.problems import NOT_DONE, Problem, retry_later, stopping
 from hraft.http.turns import Renewals, Scheduler
 
-#: The part of HTTP_REFUSED_COUNT that guests may use.
-_GUESTS_COUNT = limits.HTTP_REFUSED_COUNT * 3 // 4
+_WARNING_INTERVAL_SECONDS = 60.0
+
+_log = Logger()
 
 
 @implementer(IProtocolNegotiationFactory)
@@ -29,6 +40,7 @@ class HttpSite(ServerFactory):
     """Serves at most `connections_count` clients at a time. When it is full, a new client replaces an idle one.
 
     If there is none, the new client is a *guest*: it is refused unless its one request is a renewal, or from the monitoring.
+    The first bytes of gRPC do not show a renewal, so some of these guests may make any calls for a moment.
     `api` answers all requests until `serve` is called.
     """
 
@@ -46,6 +58,7 @@ class HttpSite(ServerFactory):
         self.refused_count = 0
         self._drained: list[Deferred[None]] | None = None
         self._is_removed = False
+        self._warned_at = float("-inf")
         self.clock = clock
         self.scheduler = Scheduler(clock)
         self.renewals = Renewals(clock)
@@ -102,7 +115,8 @@ class HttpSite(ServerFactory):
         if self.is_stopping:
             return HttpConnection(self, stopping())
         if len(self._connections) >= self.connections_limit and not self._make_room():
-            return HttpConnection(self, _too_many(self.connections_limit), is_guest=len(self._guests) < _GUESTS_COUNT)
+            self._warn_of_limit()
+            return HttpConnection(self, _too_many(self.connections_limit), is_guest=len(self._guests) < GUESTS_COUNT)
         return HttpConnection(self)
 
     @property
@@ -124,6 +138,21 @@ class HttpSite(ServerFactory):
 
         # The reactor reads its sockets once. Then the renewals of gRPC wait among the other requests.
         self.clock.callLater(0, self.scheduler.later, after_requests)
+
+    def admits_guest(self, data: bytes) -> bool:
+        """Return whether a guest is served, from its first bytes."""
+        if data.startswith(PREFACE) and self.api.http2 is not None:
+            return sum(isinstance(guest, Http2Connection) for guest in self._guests) < GRPC_GUESTS_COUNT
+        return bool(RENEWAL.match(data) or MONITORING.match(data))
+
+    def _warn_of_limit(self) -> None:
+        if (now := self.clock.seconds()) - self._warned_at >= _WARNING_INTERVAL_SECONDS:
+            self._warned_at = now
+            _log.warn(
+                "this node is full with {count} connections, and refuses new clients; give it more open files or memory: "
+                "docs/operating.md#many-programs",
+                count=self.connections_limit,
+            )
 
     def _make_room(self) -> bool:
         """Refuse an idle client. Return False if there is none that has to give way."""

@@ -1,14 +1,18 @@
 """Who comes first when a node is full or busy."""
 
 import pytest
+from twisted.logger import capturedLogs
 
-from hraft.http.admission import HOLDING, KEPT_SECONDS, RENEWAL, SERVED
-from hraft.http.http1 import GATHERING_COUNT, GUEST_SECONDS, HttpConnection
+from hraft.etcd.messages import LeaseRequest, LeaseResponse
+from hraft.http.admission import GRPC_GUESTS_COUNT, GUEST_SECONDS, HOLDING, KEPT_SECONDS, RENEWAL, SERVED
+from hraft.http.http1 import GATHERING_COUNT, HttpConnection
+from hraft.http.http2 import PREFACE
 from hraft.http.memory import UNCOUNTED_BYTES
 from hraft.http.site import connections_count
 from hraft.http.turns import GATHER_SECONDS
 from hraft.kv.commands import GrantLease
 from hraft.server.memory_limit import MemoryShares
+from tests.support.grpc_cases import GrpcTestCase
 from tests.support.web_doubles import Served
 
 READ = b"GET /key/a HTTP/1.1\r\nHost: localhost\r\n\r\n"
@@ -43,9 +47,11 @@ def test_a_client_keeps_its_place_for_a_time(standing):
 def test_a_full_node_serves_one_renewal_or_check_on_a_new_connection():
     served = Served(connections_count=1)
     ask(served, READ)
-    for request in (renewal(served), READ.replace(b"/key/a", b"/livez"), READ.replace(b"/key/a", b"/metrics")):
+    paths = (b"/livez", b"/readyz/quorum", b"/metrics", b"/v1/status", b"/v1/cluster")
+    for request in (renewal(served), *(READ.replace(b"/key/a", path) for path in paths)):
         guest, response = ask(served, request + READ)
-        assert response.count(b"HTTP/1.1 ") == response.count(b"HTTP/1.1 200 OK") == 1
+        assert response.count(b"HTTP/1.1 ") == 1
+        assert response.split()[1] in (b"200", b"404")  # The double of the node lacks some routes.
         assert guest.is_closed
 
 
@@ -129,3 +135,38 @@ def test_the_end_of_leases_waits_for_gathered_renewals():
     served.site.after_renewals(lambda: seen.append(client.received()))
     served.clock.advance(0)
     assert b"200 OK" in seen[0]
+
+
+def test_a_full_node_says_so_once_a_minute():
+    served = Served(connections_count=0)
+    with capturedLogs() as events:
+        for _ in range(100):
+            ask(served, READ)
+            served.clock.advance(1)
+    assert sum("is full" in event["log_format"] for event in events) == 2
+
+
+class GrpcGuestTests(GrpcTestCase):
+    def setUp(self):
+        super().setUp()
+        self.served.site.connections_limit = 0
+        self.client = self.served.connect()
+        self.node.put(GrantLease(60))
+        self.request = LeaseRequest(self.node.state_machine.leases_after(0)[-1])
+
+    def test_a_guest_renews_and_is_sent_away(self):
+        self.send(number := self.open("Lease/LeaseKeepAlive"), self.request)
+        self.assertEqual([self.request.id], [each.id for each in self.messages(number, LeaseResponse)])
+        self.clock.pump([GUEST_SECONDS, 0])
+        self.assertTrue(self.client.is_closed)
+
+    def test_an_unfinished_call_does_not_keep_its_place(self):
+        self.open("KV/Range")
+        self.talk()
+        self.clock.pump([1] * 8)
+        self.assertTrue(self.client.is_closed)
+
+    def test_they_leave_places_for_other_guests(self):
+        refusals = [b"too_many_connections" in ask(self.served, PREFACE)[1] for _ in range(GRPC_GUESTS_COUNT + 1)]
+        self.assertEqual([False] * GRPC_GUESTS_COUNT + [True], refusals)
+        self.assertIn(b"200 OK", ask(self.served, renewal(self.served))[1])

@@ -48,7 +48,7 @@ tests:
         alertname: HraftConnectionsRunOut
         exp_alerts:
           - exp_labels: {cluster: bad, instance: b0, job: hraft, severity: warning}
-            exp_annotations: {summary: "cluster bad: b0 uses 60 % or more of its connections", runbook: docs/operating.md#many-programs}
+            exp_annotations: {summary: "cluster bad: b0 lacks the connections for the clients of a failed node", runbook: docs/operating.md#many-programs}
       - eval_time: 20m
         alertname: HraftStoreFillsUp
         exp_alerts:

@@ -284,7 +284,7 @@ class _Call:
             await caller.check_clusters(self._deadline, self._scope)
         ways = Round(caller.endpoints, request.is_write, request.is_redirected and caller.endpoints.note_write())
         while True:
-            has_failing_node, retry_after = False, None
+            has_failing_node, retry_after, full_error = False, None, ""
             while (way := ways.next()) is not None:
                 verdict, response = await self._attempt(ways, way)
                 if verdict is Verdict.FINAL and response is not None:
@@ -301,7 +301,9 @@ class _Call:
                 self._attempt_failed(way.url, verdict, has_redirected)
                 has_failing_node |= response is not None and response.status != 429
                 if response is not None and problem_document(response).get("code") in _FULL:
-                    retry_after = response.headers.get("retry-after", "")
+                    retry_after, full_error = response.headers.get("retry-after", ""), self._last_error
+            if full_error:  # It says more than the error of a node that is down.
+                self._last_error = caller.last_error = full_error
             await self._pause(has_failing_node, retry_after)
             ways = Round(caller.endpoints, request.is_write)
 

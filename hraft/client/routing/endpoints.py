@@ -45,7 +45,7 @@ class EndpointList:
     While a single listed endpoint fails, the other members replace it. Their addresses may only work between nodes, or lead to
     another program on the client's network. So a member is only used after it has responded with the name of this cluster.
 
-    `seconds` is the clock. `chance`, in [0, 1), selects the order of the endpoints, to spread the clients.
+    `seconds` is the clock. `chance`, in [0, 1), selects the order of the endpoints and members, to spread the clients.
     """
 
     def __init__(self, endpoints: str | Iterable[str], seconds: Callable[[], float], chance: float = 0.0) -> None:
@@ -58,6 +58,7 @@ class EndpointList:
         #: An application or a proxy serves the API. Nodes only know the addresses of their own ports, which would bypass it.
         self._is_mounted = any(urlsplit(url).path for url in self.urls)
         self._seconds = seconds
+        self._chance = chance
         self._order = _shuffled(self.urls, chance)
         self._written_at: deque[float] = deque(maxlen=FREQUENT_WRITES_COUNT)
         #: The endpoints and members that have not served their last request, the earliest first, and whether each was silent.
@@ -187,7 +188,7 @@ class EndpointList:
     def members_reported(self, addresses: Iterable[str], by: str) -> None:
         """Keep the members that the node `by` has reported."""
         urls = [url for address in addresses if (url := self.safe_url(address, by)) and url not in self.urls]
-        self._keep_members(urls[:CLIENT_MEMBERS_COUNT])
+        self._keep_members(list(_shuffled(tuple(urls[:CLIENT_MEMBERS_COUNT]), self._chance)))
 
     def _keep_members(self, urls: list[str]) -> None:
         for url in self.members.keys() - urls:

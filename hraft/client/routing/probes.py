@@ -22,6 +22,8 @@ from hraft.client.routing.scope import Scope
 
 ANONYMOUS = {"User-Agent": "hraft-client"}
 PROBE_PATH = "/readyz/quorum"
+#: With the lowest priority, a full node refuses a probe, as it would refuse the call.
+_PROBE_HEADERS = {**ANONYMOUS, "Priority": "u=7"}
 #: Probes of one attempt, without refused ones. Behind a balancer, the first ones may reach the silent node, too.
 _PROBES_COUNT = 3
 #: For so long, a probe without a response also stands for later attempts.
@@ -45,7 +47,7 @@ class _Probe:
     def __init__(self, url: str, began_at: float) -> None:
         self.url = url
         self.began_at = began_at
-        self.has_ended = self.is_refused = self.is_slow = False
+        self.has_ended = self.is_refused = self.is_slow = self.is_full = False
         #: After a response: from when on it shows that this way is better than that of an earlier attempt.
         self.wins_at = inf
 
@@ -92,17 +94,17 @@ class Probes:
 
     async def _send(self, probe: _Probe, seconds: float = limits.CLIENT_TIMEOUT_SECONDS) -> None:
         try:
-            stream = await self._driver.send("GET", probe.url + PROBE_PATH, ANONYMOUS, None, seconds, self.scope)
+            stream = await self._driver.send("GET", probe.url + PROBE_PATH, _PROBE_HEADERS, None, seconds, self.scope)
             try:
                 if await stream.read(seconds):  # Only a connection whose response was read to its end is kept.
                     await stream.read(seconds)
             finally:
                 stream.close()
             now, probe.is_refused = self._driver.seconds(), stream.status in (502, 504)
-            is_full = "retry-after" in stream.headers and "x-hraft-cluster" not in stream.headers
-            if is_full or now - probe.began_at > _SLOW_SECONDS:
+            probe.is_full = "retry-after" in stream.headers and "x-hraft-cluster" not in stream.headers
+            if probe.is_full or now - probe.began_at > _SLOW_SECONDS:
                 probe.is_slow, self.overloaded_until = True, now + _OVERLOAD_SECONDS
-            if is_full or probe.is_refused:
+            if probe.is_full or probe.is_refused:
                 return
             # Among nodes that are all slow, one can be faster by chance. So the attempt gets the time of the probe once more.
             probe.wins_at = now + (now - probe.began_at) + (_NOT_READY_SECONDS if stream.status >= 500 else 0.0)
@@ -159,7 +161,7 @@ class Wait:
     __slots__ = ("_deadline", "_look_at", "_may_stay", "_own", "_probe_at", "_probes", "_sent_at", "_silence_seconds", "_url")
 
     def __init__(self, probes: Probes, url: str, sent_at: float, silence_seconds: float, deadline: float, may_stay: bool) -> None:
-        """With `may_stay`, another connection to the same node is preferred to another node."""
+        """With `may_stay`, as for a renewal, another connection to the same node is preferred to another node."""
         self._probes = probes
         self._may_stay = may_stay
         self._url = url
@@ -178,8 +180,10 @@ class Wait:
         if self._look_at == self._sent_at + self._silence_seconds:
             probes.on_late(self._url, self._silence_seconds)
         late_seconds, lag_seconds = now - self._sent_at - self._silence_seconds, now - self._look_at
+        # A full node serves a renewal, too, but needs a new connection for each.
+        takes_full = self._may_stay and now - self._sent_at >= self._span_seconds / 2
         for probe in self._own:
-            if probe.wins_at <= now:
+            if probe.wins_at <= now or (probe.is_full and takes_full):
                 probes.endpoints.prefer(probe.url)
                 return 0.0
             if probe.url == self._url and probe.is_refused:  # It takes no connections anymore.
@@ -201,6 +205,10 @@ class Wait:
                 self._probes.overloaded_until = now + _OVERLOAD_SECONDS
         return now - self._sent_at
 
+    @property
+    def _span_seconds(self) -> float:
+        return min(self._deadline - self._sent_at, limits.CLIENT_TIMEOUT_SECONDS)
+
     def _probe_if_due(self, now: float, due_at: float) -> None:
         """Probe the other nodes in turn, and then the address of the attempt itself, on another connection."""
         own, endpoints = self._own, self._probes.endpoints
@@ -212,8 +220,7 @@ class Wait:
         if any(probe.wins_at < inf for probe in own) or sum(not probe.is_refused for probe in own) >= _PROBES_COUNT:
             return
         if now < self._probes.overloaded_until:
-            span_seconds = min(self._deadline - self._sent_at, limits.CLIENT_TIMEOUT_SECONDS)
-            due_at = max(due_at, self._sent_at + span_seconds * (2 + sum(not probe.is_refused for probe in own)) / 4)
+            due_at = max(due_at, self._sent_at + self._span_seconds * (2 + sum(not probe.is_refused for probe in own)) / 4)
         asked = [probe.url for probe in own]
         url = next((url for url in endpoints.in_order() if url != self._url and url not in asked), self._url)
         has_found_member = asked == [self._url] and url not in endpoints.urls

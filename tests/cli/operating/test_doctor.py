@@ -218,6 +218,11 @@ class MachineTests(TestCase):
         for count, expected in ((590.0, []), (600.0, [(Level.WARNING, "connections", "n1")])):
             self.assertEqual(expected, self.found(metrics={"hraft_http_connections": count, "hraft_http_connections_limit": 1e3}))
 
+    def test_watches_that_a_second_replica_could_not_take_over_are_reported(self):
+        for count, expected in ((370.0, []), (380.0, [(Level.WARNING, "connections", "n1")])):
+            metrics = {"hraft_http_connections": count, "hraft_http_watchers": 400.0, "hraft_http_connections_limit": 1e3}
+            self.assertEqual(expected, self.found(metrics=metrics))
+
     def test_a_low_limit_of_open_files_is_reported(self) -> None:
         """Too low a limit, and one that is nearly reached."""
         self.assertEqual([(Level.WARNING, "open files", "n1")], self.found(metrics={"process_max_fds": 1024.0}))

@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from hraft import Credentials
+from hraft import Credentials, Unavailable
 from hraft.client.drivers.interface import CONNECT_TIMEOUT, NotSent
 from hraft.client.routing.probes import PROBE_PATH
 from hraft.simulation.hosting.client_driver import SimulatedClient
@@ -152,8 +152,8 @@ def test_after_an_overload_a_client_still_gets_past_two_silent_nodes(scene):
     assert lease[0].is_held
 
 
-async def _keep_lease(client, leases):
-    leases.append((await client.lease(15)).start_keepalive())
+async def _keep_lease(client, leases, ttl_seconds=15):
+    leases.append((await client.lease(ttl_seconds)).start_keepalive())
 
 
 def test_a_stranger_that_asks_for_a_login_does_not_stop_writes(scene):
@@ -191,3 +191,29 @@ def test_a_renewal_stays_with_a_node_that_responds_but_has_no_time_for_a_new_con
     scene.fleet.run(12)
     assert leases[0].is_held
     assert len(renewals) > 1 == len(set(renewals))
+
+
+@pytest.mark.parametrize("ttl_seconds", [4, 15])
+def test_a_renewal_leaves_a_silent_node_for_a_full_one(scene, ttl_seconds):
+    scene.run(_keep_lease(scene.client, leases := [], ttl_seconds))
+    for site in scene.fleet.servers.sites.values():
+        site.connections_limit = 0
+    scene.node.pause()
+    scene.fleet.run(30)
+    assert leases[0].is_held
+
+
+def test_an_error_names_full_nodes_and_not_the_one_that_is_down(scene):
+    for site in scene.fleet.servers.sites.values():
+        site.connections_limit = 0
+    last = scene.client._caller.endpoints.in_order()[-1]
+    next(node for node in scene.fleet.world.up() if last.endswith(node.http_address)).crash()
+    with pytest.raises(Unavailable, match="limit of 0 connections"):
+        scene.run(scene.client.get("a"))
+
+
+def test_clients_of_one_proxy_spread_over_the_members(scene):
+    lists = [SimulatedClient(scene.driver, "proxy:80")._caller.endpoints for _ in range(60)]
+    for endpoints in lists:
+        endpoints.members_reported(scene.fleet.endpoints, "http://proxy:80")
+    assert len({tuple(endpoints.members) for endpoints in lists}) == 6

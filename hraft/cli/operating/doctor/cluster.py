@@ -61,6 +61,8 @@ def _reached(looks: Sequence[Look]) -> Iterator[Finding]:
 
 def _advice_for(error: str) -> str:
     """Return what to do about a failed connection."""
+    if "connections is reached" in error:
+        return "give the node more open files or memory, or add replicas: docs/operating.md#many-programs"
     if "our certificate has expired" in error:
         return "renew the certificate of --cert"
     if "certificate has expired" in error:

@@ -23,6 +23,8 @@ CLOCK_SECONDS: Final = 3.0
 _OPEN_SHARE: Final = 0.8
 #: Below this share, two of three nodes have room for the clients of the third, and watches are below their limit.
 _CONNECTIONS_SHARE: Final = 0.6
+#: Half of the connections that may be watches. Below it, one of two replicas has room for the mirrors of the other.
+_WATCHES_SHARE: Final = 0.375
 #: The share of the quota, and of the leases, from which an alert fires, too.
 _QUOTA_SHARE: Final = 0.8
 _LABEL = re.compile(r'(\w+)=("(?:[^"\\]|\\.)*")')
@@ -99,7 +101,8 @@ def _open_files(look: Look) -> Iterator[Finding]:
 
 def _connections(look: Look) -> Iterator[Finding]:
     most, count = look.metrics.get("hraft_http_connections_limit"), look.metrics.get("hraft_http_connections", 0)
-    if most and count >= _CONNECTIONS_SHARE * most:
+    watches_count = min(count, look.metrics.get("hraft_http_watchers", 0))  # Those of gRPC share their connections.
+    if most and (count >= _CONNECTIONS_SHARE * most or watches_count >= _WATCHES_SHARE * most):
         seen = f"{count:.0f} of {most:.0f} connections are in use, and the clients of a failed node would need more"
         advice = "give the node more open files or memory, or add replicas: docs/operating.md#many-programs"
         yield Finding(Level.WARNING, "connections", look.name, seen=seen, advice=advice)
