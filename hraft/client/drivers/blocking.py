@@ -64,6 +64,8 @@ _PIECE_BYTES = 64 * 1024
 _HEADERS_SECONDS = 0.5
 #: How long the exit waits for clean-up that a signal handler has left to a greenlet.
 _CLEAN_UP_SECONDS = 5.0
+#: How long a call waits for the end of the thread that has looked its node up.
+_THREAD_END_SECONDS = 0.2
 _NO_DELAY = nullcontext()
 
 T = TypeVar("T")
@@ -112,8 +114,8 @@ def _gevent(module: str) -> Any:
     return sys.modules.get("gevent") if is_patched and is_patched(module) else None
 
 
-def _start_thread(work: Callable[[], None], name: str) -> None:
-    """Start a daemon thread in one step. Raises NoThread.
+def _start_thread(work: Callable[[], None], name: str | None) -> None:
+    """Start a daemon thread in one step; without a name, one that `threading` does not know. Raises NoThread.
 
     `Thread.start` waits for the new thread. An exception can arrive in that wait, and under gevent it runs other greenlets, even
     between a fork and its exec. So a bare thread does that.
@@ -129,7 +131,7 @@ def _start_thread(work: Callable[[], None], name: str) -> None:
         raise NoThread("the interpreter is ending")
     try:
         # A greenlet goes on after a fork. `threading` has forgotten it then, and a Thread would end with a KeyError.
-        _thread.start_new_thread(work if _gevent("threading") else start, ())
+        _thread.start_new_thread(work if name is None or _gevent("threading") else start, ())
     except RuntimeError as error:
         if "new thread" not in str(error):  # It is from a signal handler.
             raise
@@ -402,12 +404,15 @@ class _Lookup:
         self.addresses: list[str] = []
         self._is_done = False
         self._waiting: list[_Latch] = []
+        work = partial(self._run, host)
+        #: The thread lets go of its function when it has run its last instruction.
+        self._work = ref(work)
         if ":" in host or host.replace(".", "").isdecimal():  # An address, which may have a scope.
             self.addresses = [host]
             self._is_done = True
             return
         try:
-            _start_thread(partial(self._run, host), "hraft-lookup")
+            _start_thread(work, None)
         except NoThread:
             self._run(host)
 
@@ -427,6 +432,10 @@ class _Lookup:
                 run(woken.wait(timeout_seconds))
             finally:
                 scope.discard(woken.set)
+        # uWSGI forks without the hooks of Python. If a thread waits for the interpreter then, the child hangs.
+        until = monotonic_seconds() + _THREAD_END_SECONDS
+        while self._is_done and self._work() and monotonic_seconds() < until:
+            sleep(0.001)
         return self._is_done
 
 

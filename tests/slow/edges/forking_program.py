@@ -20,12 +20,12 @@ may_import = False
 
 def note(what):
     awaited = [thread for thread, *_ in forks._work.copy().values()]
-    if threading.current_thread().name.startswith("hraft") and threading.get_ident() not in awaited:
+    if threading.get_ident() != threading.main_thread().ident and threading.get_ident() not in awaited:
         found.add(f"{what} does not delay a fork")
 
 
 def audit(event, arguments):
-    if event == "import" and threading.current_thread().name.startswith("hraft"):
+    if event == "import" and threading.get_ident() != threading.main_thread().ident:
         note(f"import {arguments[0]}")
         if not may_import:
             found.add(f"import {arguments[0]}")

@@ -137,7 +137,7 @@ def test_started_without_nodes(node, monkeypatch):
 
 
 FORKS = """
-import ctypes, logging, os, sys, threading
+import _thread, ctypes, logging, os, sys, threading
 from dataclasses import dataclass
 from queue import SimpleQueue
 from hraft import BlockingClient
@@ -171,8 +171,11 @@ with client.mirror("forked/", model=Settings, start_timeout_seconds=3600) as set
         os._exit(threading.active_count() > 1 or settings.value.number != 5)
 client.close()
 
+while _thread._count():  # Those of the mirrors.
+    os.sched_yield()
 client = BlockingClient(sys.argv[1])
 client.get("forked/a")
+assert not _thread._count(), "a thread that waits for the interpreter would make the child hang"
 parent = client._wrapped
 if child := ctypes.PyDLL(None).fork():  # As uWSGI does it.
     assert 0 == os.waitpid(child, 0)[1]
