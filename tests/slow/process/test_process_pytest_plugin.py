@@ -1,4 +1,4 @@
-"""The fixture `hraft_node`. `hraft_cluster` has its tests in tests/slow/simulation/test_cluster.py."""
+"""The fixture `hraft_node`. `hraft_cluster` has its tests in tests/long/simulation/test_cluster.py."""
 
 from __future__ import annotations
 

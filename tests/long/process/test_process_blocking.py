@@ -6,7 +6,7 @@ from threading import Thread
 
 import pytest
 
-from tests.slow.process.twist_without_blocking import BLOCKING
+from tests.long.process.twist_without_blocking import BLOCKING
 from tests.support.processes import PATIENT, ProcessCluster, wait_until
 
 
