@@ -16,7 +16,8 @@ from typing import Any
 from benchmarks.fleet.messages import Job, Report
 from benchmarks.fleet.nodes import environment_of
 
-_PER_PROCESS_COUNT = 500
+#: Programs in one process. Blocking ones have several threads each, and a thousand of those starve at the interpreter's lock.
+_PER_PROCESS_COUNT, _BLOCKING_PER_PROCESS_COUNT = 500, 50
 _ANSWER_SECONDS = 120
 
 
@@ -27,7 +28,7 @@ class Crowd:
         self.count = count
         self.pids: list[int] = []
         self._workers: list[Connection] = []
-        processes_count = math.ceil(count / _PER_PROCESS_COUNT)
+        processes_count = math.ceil(count / (_BLOCKING_PER_PROCESS_COUNT if job.client == "blocking" else _PER_PROCESS_COUNT))
         for first in range(processes_count):
             ours, theirs = Pipe()
             self._workers.append(stack.enter_context(ours))
