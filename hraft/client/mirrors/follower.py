@@ -49,8 +49,6 @@ _GUARD_SECONDS = 2.0
 _LAST_WRITE_SECONDS = 10.0
 #: A watch that connects within this time after a reading continues it without a comparison. No node restarts so fast.
 _CONTINUED_SECONDS = 0.2
-#: How often the first comparison steps back for other calls of the client.
-_LOOKS_COUNT = 5
 #: With more keys than this, `sync` first asks whether it has to read them.
 _FEW_KEYS_COUNT = 100
 NOT_BEGUN = "the mirror is empty before it begins: use it within `async with client.mirror(...) as ...:`"
@@ -391,15 +389,8 @@ class Follower:
         """Apply changes until the watch ends."""
 
         async def compare() -> None:
-            seconds = self._driver.seconds() - read_at
-            if not watch._has_connected:
-                if seconds <= _CONTINUED_SECONDS:
-                    return
-                # The node is slow, and the program is starting. Beside its calls, the comparison would need another connection.
-                for _ in range(_LOOKS_COUNT):
-                    if self._caller.calls_in_progress:
-                        await self._scope.pause(min(seconds / 2, 1.0))
-            await self._compare(watch)
+            if watch._has_connected or self._driver.seconds() - read_at > _CONTINUED_SECONDS:
+                await self._compare(watch)
 
         with self._guard:
             watch = self._client.watch(prefix=self._prefix, since=self._revision, reconnect_timeout_seconds=float("inf"))

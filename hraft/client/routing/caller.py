@@ -53,6 +53,11 @@ _CONTACT_SECONDS = 2.0
 _RECONNECT_SECONDS = 2.0
 #: If a node has responded within this time, and takes no new connection, it is more likely busy than gone.
 _HEARD_SECONDS = 10.0
+#: If responses take longer than the first time, a call in the background waits up to the second one for a free connection.
+_SLOW_SECONDS, _CONNECTION_WAIT_SECONDS = 0.3, 8.0
+_LOOK_SECONDS = 0.1
+#: A client with more calls in progress than this has several connections.
+_FEW_CALLS_COUNT = 6
 
 
 class Caller:
@@ -78,7 +83,7 @@ class Caller:
         self.reconnect_at = inf
         self.response_times = ResponseTimes()
         self.probes = Probes(self.scope, endpoints, self._note_late)
-        self.calls_in_progress: set[object] = set()
+        self.calls_in_progress: set[_Call] = set()
         self.key_paths = KeyPaths(self.exchange)
         self.batches = Batches(self.scope, self.key_paths.send, has_login=credentials is not None)
 
@@ -232,9 +237,10 @@ class Caller:
         now = self.driver.seconds()
         until = deadline if scope.is_background else self.timeouts.end_of_patience(now, deadline)
         wait = Wait(self.probes, url, now, silence_seconds, until, scope.is_background and not request.is_streamed)
-        patience = wait.more_seconds if now + silence_seconds < until else None
+        # Without patience, a handshake has a short limit of its own.
+        patience = wait.more_seconds if now + silence_seconds < until or scope.is_background else None
         if scope.is_background and request.is_streamed and self.probes.has_heard(url, now - _HEARD_SECONDS):
-            # It would need a new connection to any other node, too. It keeps its patience, which lifts the limit for a handshake.
+            # It would need a new connection to any other node, too.
             silence_seconds = max(0.001, min(deadline - now, CLIENT_TIMEOUT_SECONDS))
         stream = await self.driver.send(request.method, target, headers, request.body, silence_seconds, scope, patience)
         silence_seconds = max(silence_seconds, wait.responded())  # A slow node is slow with the body, too.
@@ -267,6 +273,7 @@ class _Call:
         #: Whether an attempt of this write may have been done.
         self._has_unknown_outcome = False
         self._rounds_count = 0
+        self._uses_shared_connection = False
         #: The attempts that have timed out: their nodes, and when they began and ended.
         self._silences: list[tuple[str, float, float]] = []
         #: The endpoints that have refused the connection since the last response, with the reasons.
@@ -282,6 +289,10 @@ class _Call:
         caller, request = self._caller, self._request
         if request.method != "GET":
             await caller.check_clusters(self._deadline, self._scope)
+        if not request.is_streamed:
+            if self._scope.is_background:
+                await self._wait_for_connection()
+            self._uses_shared_connection = True
         ways = Round(caller.endpoints, request.is_write, request.is_redirected and caller.endpoints.note_write())
         while True:
             has_failing_node, retry_after, full_error = False, None, ""
@@ -306,6 +317,19 @@ class _Call:
                 self._last_error = caller.last_error = full_error
             await self._pause(has_failing_node, retry_after)
             ways = Round(caller.endpoints, request.is_write)
+
+    async def _wait_for_connection(self) -> None:
+        """Wait while one other call uses the connection to a slow node. A second one would wait behind all newcomers."""
+        calls, usual_seconds = self._caller.calls_in_progress, self._caller.response_times.longest_seconds or 0.0
+        until = self._started_at + min(_CONNECTION_WAIT_SECONDS, (self._deadline - self._started_at) / 3)
+        while (
+            usual_seconds > _SLOW_SECONDS
+            and len(calls) <= _FEW_CALLS_COUNT
+            and sum(call._uses_shared_connection for call in calls.copy()) == 1
+            and self._scope.reason is None
+            and self._driver.seconds() + _LOOK_SECONDS <= until
+        ):
+            await self._scope.pause(_LOOK_SECONDS)
 
     async def _read_members(self, response: Response) -> None:
         """Read them before the call returns, because the node may fail right after it."""

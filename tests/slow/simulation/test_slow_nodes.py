@@ -217,3 +217,16 @@ def test_clients_of_one_proxy_spread_over_the_members(scene):
     for endpoints in lists:
         endpoints.members_reported(scene.fleet.endpoints, "http://proxy:80")
     assert len({tuple(endpoints.members) for endpoints in lists}) == 6
+
+
+def test_a_renewal_waits_for_the_connection_to_a_slow_node(scene):
+    scene.begin_with(scene.fleet.world.leader())
+    scene.run(_keep_lease(scene.client, leases := []))
+    scene.fleet.routes.work_seconds = lambda node: 0.8
+    for _ in range(12):
+        scene.run(scene.client.get("a"))
+        scene.fleet.run(1)
+        while scene.client._caller.calls_in_progress:
+            scene.fleet.world.run(0.1)
+    assert leases[0].is_held
+    assert scene.fleet.connections()["one"] == 1
