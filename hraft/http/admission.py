@@ -23,6 +23,8 @@ GRPC_GUESTS_COUNT = GUESTS_COUNT // 2
 RENEWAL = re.compile(rb"(?:POST|DELETE) /v(?:1/leases/\d|3/lease/keepalive |1/batch (?is:.{0,1000}\npriority: u=0))")
 #: A full node must not be restarted for that, or vanish from the monitoring. The probes of clients are meant to be refused.
 MONITORING = re.compile(rb"GET /(?:livez|readyz|health|metrics|v1/status|v1/cluster)[ ?/](?!(?is:.{0,1000}\npriority: u=7))")
+#: The calls of gRPC that a guest may make.
+GRPC_OF_GUESTS = re.compile(rb"/etcdserverpb\.(?:Lease/Lease(?:KeepAlive|Revoke)|Auth/Authenticate)|/grpc\.health\.")
 
 
 class Standing(IntEnum):

@@ -33,7 +33,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from hraft import limits
-from hraft.http.admission import ASKED, GUEST_SECONDS, HOLDING, NEW, SERVED, Standing
+from hraft.http.admission import ASKED, GRPC_OF_GUESTS, GUEST_SECONDS, HOLDING, NEW, SERVED, Standing
 from hraft.http.h2_state import H2State
 from hraft.http.memory import UNCOUNTED_BYTES, MemoryBudget
 from hraft.http.messages import address_of
@@ -444,7 +444,8 @@ class Http2Connection(protocol.Protocol):
         self._blocked.clear()
 
     def _open(self, number: int, headers: Any) -> None:
-        if self._is_finishing:
+        # After this refusal, gRPC repeats any call by itself, at another node if it has one.
+        if self._is_finishing or (self._is_guest and not GRPC_OF_GUESTS.match(dict(headers).get(b":path", b""))):
             self._reset(number, ErrorCodes.REFUSED_STREAM)
             return
         self._note_use(ASKED)

@@ -40,7 +40,7 @@ class HttpSite(ServerFactory):
     """Serves at most `connections_count` clients at a time. When it is full, a new client replaces an idle one.
 
     If there is none, the new client is a *guest*: it is refused unless its one request is a renewal, or from the monitoring.
-    The first bytes of gRPC do not show a renewal, so some of these guests may make any calls for a moment.
+    The first bytes of gRPC do not show a renewal, so some of these guests stay for a moment.
     `api` answers all requests until `serve` is called.
     """
 

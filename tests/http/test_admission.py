@@ -1,6 +1,7 @@
 """Who comes first when a node is full or busy."""
 
 import pytest
+from h2.errors import ErrorCodes
 from twisted.logger import capturedLogs
 
 from hraft.etcd.messages import LeaseRequest, LeaseResponse
@@ -160,8 +161,14 @@ class GrpcGuestTests(GrpcTestCase):
         self.clock.pump([GUEST_SECONDS, 0])
         self.assertTrue(self.client.is_closed)
 
+    def test_other_calls_are_refused_so_that_the_client_repeats_them(self):
+        events = []
+        self.seen = events.append
+        self.send(self.open("Lease/LeaseTimeToLive"), self.request, is_last=True)
+        self.assertEqual([ErrorCodes.REFUSED_STREAM], [each.error_code for each in events if hasattr(each, "error_code")])
+
     def test_an_unfinished_call_does_not_keep_its_place(self):
-        self.open("KV/Range")
+        self.open("Lease/LeaseRevoke")
         self.talk()
         self.clock.pump([1] * 8)
         self.assertTrue(self.client.is_closed)

@@ -205,7 +205,7 @@ class Follower:
 
     # --- the cache -------------------------------------------------------------------------------
 
-    async def _begin_with_cache(self) -> bool:
+    async def _begin_with_cache(self, has_waited: bool = False) -> bool:
         """If the cache has keys, take those of a node that responds soon, or else these. Return whether there are keys now."""
         if self._cache is None or self._pairs is not None:
             return False
@@ -217,6 +217,8 @@ class Follower:
             self._cached, problem = (found, None) if isinstance(found, State) else (None, found)
             try:
                 if found is not None:
+                    if has_waited:
+                        raise Unavailable(self._caller.last_error or "no response")
                     self._take(await self._read(deadline, scope=self._scope.child(refused_seconds=0)))
             except (Unavailable, BadResponse) as error:
                 outage = error
@@ -248,7 +250,7 @@ class Follower:
                 self._scope.check()
             finally:
                 scope.end(RELEASED)
-            if await self._begin_with_cache():
+            if await self._begin_with_cache(has_waited=True):
                 return None
         return self._take(await self._read(deadline))
 
@@ -478,7 +480,7 @@ class Follower:
 async def _end_when_written(scope: Scope, cache: Cache) -> None:
     while scope.reason is None:
         await scope.pause(CACHE_START_SECONDS)
-        if scope.reason is None and await cache.read() is not None:
+        if scope.reason is None and isinstance(await cache.read(), State):
             scope.end(RELEASED)
 
 

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 from msgspec.structs import replace
 
 from hraft.client.credentials import Credentials
-from hraft.client.drivers.interface import LONGEST_WAIT_SECONDS, Driver, NoResponse, NotSent, response_timeout
+from hraft.client.drivers.interface import IDLE_SECONDS, LONGEST_WAIT_SECONDS, Driver, NoResponse, NotSent, response_timeout
 from hraft.client.errors import BadResponse, ClientError, OutcomeUnknown, Refused, Unavailable
 from hraft.client.routing.batches import Batches
 from hraft.client.routing.clusters import TWO_CLUSTERS, WRONG_CLUSTER, has_ids, has_same_ids
@@ -81,6 +81,8 @@ class Caller:
         self._has_checked_clusters = len(endpoints) == 1
         #: When to open new connections, if no node has served a request until then.
         self.reconnect_at = inf
+        #: Until when a second connection is open, because a call in the background has run beside another one.
+        self.has_spare_until = -inf
         self.response_times = ResponseTimes()
         self.probes = Probes(self.scope, endpoints, self._note_late)
         self.calls_in_progress: set[_Call] = set()
@@ -236,7 +238,7 @@ class Caller:
             headers[_HEADER] = request.cluster
         now = self.driver.seconds()
         until = deadline if scope.is_background else self.timeouts.end_of_patience(now, deadline)
-        wait = Wait(self.probes, url, now, silence_seconds, until, scope.is_background and not request.is_streamed)
+        wait = Wait(self.probes, url, now, silence_seconds, until, request if scope.is_background else None)
         # Without patience, a handshake has a short limit of its own.
         patience = wait.more_seconds if now + silence_seconds < until or scope.is_background else None
         if scope.is_background and request.is_streamed and self.probes.has_heard(url, now - _HEARD_SECONDS):
@@ -289,10 +291,8 @@ class _Call:
         caller, request = self._caller, self._request
         if request.method != "GET":
             await caller.check_clusters(self._deadline, self._scope)
-        if not request.is_streamed:
-            if self._scope.is_background:
-                await self._wait_for_connection()
-            self._uses_shared_connection = True
+        has_spare = self._scope.is_background and not request.is_streamed and await self._wait_for_connection()
+        self._uses_shared_connection = not request.is_streamed
         ways = Round(caller.endpoints, request.is_write, request.is_redirected and caller.endpoints.note_write())
         while True:
             has_failing_node, retry_after, full_error = False, None, ""
@@ -303,6 +303,8 @@ class _Call:
                     caller.log.responded()
                     caller.last_error = caller.waiting_since = None
                     caller.reconnect_at = inf
+                    if has_spare:
+                        caller.has_spare_until = self._driver.seconds() + IDLE_SECONDS
                     if caller.endpoints.are_members_due:
                         await self._read_members(response)
                     is_in_doubt = self._has_unknown_outcome and not is_result_of_all_attempts(request, response)
@@ -318,18 +320,22 @@ class _Call:
             await self._pause(has_failing_node, retry_after)
             ways = Round(caller.endpoints, request.is_write)
 
-    async def _wait_for_connection(self) -> None:
-        """Wait while one other call uses the connection to a slow node. A second one would wait behind all newcomers."""
-        calls, usual_seconds = self._caller.calls_in_progress, self._caller.response_times.longest_seconds or 0.0
-        until = self._started_at + min(_CONNECTION_WAIT_SECONDS, (self._deadline - self._started_at) / 3)
-        while (
-            usual_seconds > _SLOW_SECONDS
-            and len(calls) <= _FEW_CALLS_COUNT
-            and sum(call._uses_shared_connection for call in calls.copy()) == 1
-            and self._scope.reason is None
-            and self._driver.seconds() + _LOOK_SECONDS <= until
-        ):
+    async def _wait_for_connection(self) -> bool:
+        """Wait while another call uses the only connection to a slow node: a second one would wait behind all newcomers.
+
+        Return whether this call needs a second one after all.
+        """
+        caller, calls, times = self._caller, self._caller.calls_in_progress, self._caller.response_times
+        if len(calls) > _FEW_CALLS_COUNT:
+            return True
+        seconds = self._deadline - self._started_at
+        until = self._started_at + min(_CONNECTION_WAIT_SECONDS, seconds / 3, seconds - 2 * (times.mean_seconds or 0.0))
+        while count := sum(call._uses_shared_connection for call in calls.copy()):
+            now, is_slow = self._driver.seconds(), (times.longest_seconds or 0.0) > _SLOW_SECONDS
+            if count > 1 or not is_slow or now < caller.has_spare_until or now >= until or self._scope.reason is not None:
+                return True
             await self._scope.pause(_LOOK_SECONDS)
+        return False
 
     async def _read_members(self, response: Response) -> None:
         """Read them before the call returns, because the node may fail right after it."""

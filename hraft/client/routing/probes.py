@@ -19,6 +19,7 @@ from hraft.client.drivers.interface import NoResponse, NoThread
 from hraft.client.errors import ClientError
 from hraft.client.routing.endpoints import CLIENT_MEMBER_CHECK_SECONDS, EndpointList
 from hraft.client.routing.scope import Scope
+from hraft.client.wire.messages import Request
 
 ANONYMOUS = {"User-Agent": "hraft-client"}
 PROBE_PATH = "/readyz/quorum"
@@ -158,12 +159,14 @@ class Probes:
 class Wait:
     """The wait of one attempt for the first byte of its response."""
 
-    __slots__ = ("_deadline", "_look_at", "_may_stay", "_own", "_probe_at", "_probes", "_sent_at", "_silence_seconds", "_url")
+    __slots__ = ("_background", "_deadline", "_look_at", "_own", "_probe_at", "_probes", "_sent_at", "_silence_seconds", "_url")
 
-    def __init__(self, probes: Probes, url: str, sent_at: float, silence_seconds: float, deadline: float, may_stay: bool) -> None:
-        """With `may_stay`, as for a renewal, another connection to the same node is preferred to another node."""
+    def __init__(
+        self, probes: Probes, url: str, sent_at: float, silence_seconds: float, deadline: float, background: Request | None
+    ) -> None:
+        """`background` is the request, if the program does not wait for it."""
         self._probes = probes
-        self._may_stay = may_stay
+        self._background = background
         self._url = url
         self._sent_at = sent_at
         self._silence_seconds = silence_seconds
@@ -180,10 +183,8 @@ class Wait:
         if self._look_at == self._sent_at + self._silence_seconds:
             probes.on_late(self._url, self._silence_seconds)
         late_seconds, lag_seconds = now - self._sent_at - self._silence_seconds, now - self._look_at
-        # A full node serves a renewal, too, but needs a new connection for each.
-        takes_full = self._may_stay and now - self._sent_at >= self._span_seconds / 2
         for probe in self._own:
-            if probe.wins_at <= now or (probe.is_full and takes_full):
+            if probe.wins_at <= now or (probe.is_full and probe.url != self._url and self._takes_full_node(now)):
                 probes.endpoints.prefer(probe.url)
                 return 0.0
             if probe.url == self._url and probe.is_refused:  # It takes no connections anymore.
@@ -205,6 +206,12 @@ class Wait:
                 self._probes.overloaded_until = now + _OVERLOAD_SECONDS
         return now - self._sent_at
 
+    def _takes_full_node(self, now: float) -> bool:
+        """A full node serves a renewal, too, but needs a new connection for each. So that is the last resort."""
+        is_renewal = self._background is not None and self._background.path.endswith("/keepalive")
+        is_silent = not self._probes.has_heard(self._url, self._sent_at)
+        return is_renewal and is_silent and now - self._sent_at >= self._span_seconds / 2
+
     @property
     def _span_seconds(self) -> float:
         return min(self._deadline - self._sent_at, limits.CLIENT_TIMEOUT_SECONDS)
@@ -212,7 +219,8 @@ class Wait:
     def _probe_if_due(self, now: float, due_at: float) -> None:
         """Probe the other nodes in turn, and then the address of the attempt itself, on another connection."""
         own, endpoints = self._own, self._probes.endpoints
-        if not own and self._may_stay and self._probes.has_heard(self._url, self._sent_at):
+        may_stay = self._background is not None and not self._background.is_streamed
+        if not own and may_stay and self._probes.has_heard(self._url, self._sent_at):
             # Another call has left a connection that works, while this one may still wait for its handshake.
             own.append(self._probes.probe(self._url, self._sent_at, own, is_fresh=False))
             self._probe_at = now + self._silence_seconds

@@ -53,22 +53,22 @@ class ResponseTimes:
     """The smoothed time of responses and its variation, as TCP has them for its timeout (RFC 6298)."""
 
     def __init__(self) -> None:
-        self._mean_seconds: float | None = None
+        self.mean_seconds: float | None = None
         self._variation_seconds = 0.0
 
     def add(self, seconds: float) -> None:
         """Note the time of one response."""
-        mean_seconds = self._mean_seconds
+        mean_seconds = self.mean_seconds
         if mean_seconds is None:
-            self._mean_seconds, self._variation_seconds = seconds, seconds / 2
+            self.mean_seconds, self._variation_seconds = seconds, seconds / 2
         else:
             self._variation_seconds += (abs(seconds - mean_seconds) - self._variation_seconds) / 4
-            self._mean_seconds = mean_seconds + (seconds - mean_seconds) / 8
+            self.mean_seconds = mean_seconds + (seconds - mean_seconds) / 8
 
     @property
     def longest_seconds(self) -> float | None:
         """A time that few responses exceed, or None before the first one."""
-        return None if self._mean_seconds is None else self._mean_seconds + 4 * self._variation_seconds
+        return None if self.mean_seconds is None else self.mean_seconds + 4 * self._variation_seconds
 
 
 def attempt_seconds(

@@ -230,3 +230,15 @@ def test_a_renewal_waits_for_the_connection_to_a_slow_node(scene):
             scene.fleet.world.run(0.1)
     assert leases[0].is_held
     assert scene.fleet.connections()["one"] == 1
+
+
+def test_a_holder_that_always_uses_its_connection_keeps_its_lock_on_slow_nodes(scene):
+    async def work():
+        async with lock:
+            scene.fleet.routes.work_seconds = lambda node: 2.4
+            for _ in range(25):
+                await scene.client.get("a")
+            assert lock.is_held
+
+    lock = scene.client.lock("busy", ttl_seconds=10)
+    scene.run(work())
