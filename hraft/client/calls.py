@@ -91,10 +91,11 @@ class Calls:
         A stale read can be answered by any node whose state is at most `max_lag_seconds` old and includes `min_revision`. With
         `revision`, return the key as it was at that revision. Raises Compacted if the cluster no longer has it.
         """
-        earlier = [] if revision is None else [("revision", str(to_integer(revision, "revision")))]
-        query = query_of([*freshness(level, max_lag_seconds, min_revision), *earlier])
+        query = freshness(level, max_lag_seconds, min_revision)
+        if revision is not None:
+            query.append(("revision", str(to_integer(revision, "revision"))))
         key = to_bytes(key, "a key")
-        response = await self._call(Request("GET", key_path(key), query))
+        response = await self._call(Request("GET", key_path(key), query_of(query) if query else ""))
         try:
             return encoding.read_pair(check_success(response, key).body, key)
         except KeyNotFound:

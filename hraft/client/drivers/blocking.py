@@ -507,15 +507,20 @@ class _ResponseStream:
         patience: Patience | None,
     ) -> None:
         """Send the request, and wait for the headers of the response."""
-        timeout = response_timeout(timeout_seconds)
-        with self._errors(timeout, timeout_seconds, NotSent):  # A node ignores a request without its end.
-            self._socket.settimeout(timeout_seconds)
+        with self._errors(response_timeout, timeout_seconds, NotSent):  # A node ignores a request without its end.
+            if self._socket.gettimeout() != timeout_seconds:
+                self._socket.settimeout(timeout_seconds)
+            # http.client would send the body by itself, which costs both ends another system call.
+            pieces: list[bytes] = []
+            self.connection.send = pieces.append  # type: ignore[method-assign, assignment]
+            self.connection.request(method, target, body, dict(headers))
+            del self.connection.send
             try:
-                self.connection.request(method, target, body, dict(headers))
+                self._socket.sendall(b"".join(pieces))
             except (ssl.SSLError, ConnectionError):
                 self._socket.recv(1)  # Raises the reason if the node has sent one, for example that it requires a certificate.
                 raise
-        with self._errors(timeout, inf):
+        with self._errors(response_timeout, inf):
             self._response = _patiently(self._socket, self.connection.getresponse, patience, ResponseLost)
         self.status = self._response.status
         self.headers = {name.lower(): value for name, value in self._response.headers.raw_items()}
@@ -524,7 +529,7 @@ class _ResponseStream:
         assert self._response is not None
         if self._ends and not self._ends[0]:
             return b""
-        with self._errors(f"no data for {timeout_seconds:.3g} s", timeout_seconds):
+        with self._errors("no data for {:.3g} s".format, timeout_seconds):
             # With "Connection: close", newer Pythons close the socket together with the last byte (cpython#113199).
             # And setting the timeout is a system call, and a change of threads.
             if not self._response.isclosed() and self._socket.gettimeout() != timeout_seconds:
@@ -551,7 +556,9 @@ class _ResponseStream:
                 self.connection.close()
 
     @contextmanager
-    def _errors(self, timeout: str, timeout_seconds: float, kind: type[NoResponse] = ResponseLost) -> Iterator[None]:
+    def _errors(
+        self, describe_timeout: Callable[[float], str], timeout_seconds: float, kind: type[NoResponse] = ResponseLost
+    ) -> Iterator[None]:
         """Close the connection after an exception, and raise those of the network as this kind of NoResponse."""
         expires_at = monotonic_seconds() + timeout_seconds
         try:
@@ -571,7 +578,7 @@ class _ResponseStream:
             if not _is_network_error(error, expires_at):
                 raise
             if isinstance(error, TimeoutError):
-                raise kind(timeout, has_timed_out=True) from error
+                raise kind(describe_timeout(timeout_seconds), has_timed_out=True) from error
             if isinstance(error, http.client.IncompleteRead):
                 raise kind(INCOMPLETE) from error
             if isinstance(error, http.client.RemoteDisconnected):

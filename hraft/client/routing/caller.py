@@ -449,11 +449,11 @@ class _Call:
     def _judge(self, ways: Round, response: Response) -> Verdict:
         """Return what a response means for the call. REDIRECT means that the round goes on with the leader."""
         endpoints, request, url = self._caller.endpoints, self._request, response.url
-        problem = problem_document(response) if response.status >= 400 else {}
-        if is_from_stranger(response, problem):
+        problem, cluster = problem_document(response) if response.status >= 400 else {}, response.cluster
+        if cluster is None and is_from_stranger(response, problem):
             return self._avoid_stranger(ways, response)
         self._refusals.clear()
-        if not endpoints.is_in_cluster(url, response.cluster):
+        if not endpoints.is_in_cluster(url, cluster):
             self._last_error = f"{TWO_CLUSTERS}: {url} does not belong to that of the others"
             ways.failed()
             return Verdict.RETRY if problem.get("code") == WRONG_CLUSTER else Verdict.UNKNOWN

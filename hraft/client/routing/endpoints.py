@@ -10,8 +10,9 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import NamedTuple
 from urllib.parse import urlsplit
+
+from msgspec import Struct
 
 from hraft.client.routing.clusters import has_same_ids
 from hraft.client.routing.urls import parse_endpoint
@@ -32,7 +33,7 @@ _LONGEST_REDIRECT_PAUSE_SECONDS = 3600.0
 FREQUENT_WRITES_COUNT, _FREQUENT_WRITES_SECONDS = 8, 10.0
 
 
-class Way(NamedTuple):
+class Way(Struct, frozen=True):
     """An address, and whether the node there should redirect a write to the leader instead of forwarding it."""
 
     url: str

@@ -81,7 +81,7 @@ class Scope:
             while seconds > LONGEST_WAIT_SECONDS and not latch.is_set():
                 await latch.wait(LONGEST_WAIT_SECONDS)
                 seconds -= LONGEST_WAIT_SECONDS
-            await latch.wait(min(max(0.0, seconds), LONGEST_WAIT_SECONDS))
+            await latch.wait(seconds if 0 < seconds <= LONGEST_WAIT_SECONDS else 0.0)
         finally:
             self.discard(latch.set)
 

@@ -443,6 +443,9 @@ def _where(operation: Delete | Get) -> dict[str, Any]:
 Pair: TypeAlias = "tuple[str, str | bytes | None]"
 
 
+_PLAIN_KEY = re.compile(rb"[\w/-]*")
+
+
 def key_path(key: bytes, route: str = "kv") -> str:
     """Return the path of a key. Raises BadKey."""
     if not 1 <= len(key) <= limits.KEY_BYTES:
@@ -452,7 +455,7 @@ def key_path(key: bytes, route: str = "kv") -> str:
 
 def quoted_key(key: bytes) -> str:
     """Return a key as a part of a path."""
-    return quote_from_bytes(key, safe="/").replace(".", "%2E")
+    return key.decode() if _PLAIN_KEY.fullmatch(key) else quote_from_bytes(key, safe="/").replace(".", "%2E")
 
 
 def query_of(pairs: Iterable[Pair]) -> str:
