@@ -48,12 +48,19 @@ def test_a_client_keeps_its_place_for_a_time(standing):
 def test_a_full_node_serves_one_renewal_or_check_on_a_new_connection():
     served = Served(connections_count=1)
     ask(served, READ)
-    paths = (b"/livez", b"/readyz/quorum", b"/metrics", b"/v1/status", b"/v1/cluster")
-    for request in (renewal(served), *(READ.replace(b"/key/a", path) for path in paths)):
+    for request in (renewal(served), READ.replace(b"/key/a", b"/livez"), READ.replace(b"/key/a", b"/metrics")):
         guest, response = ask(served, request + READ)
-        assert response.count(b"HTTP/1.1 ") == 1
-        assert response.split()[1] in (b"200", b"404")  # The double of the node lacks some routes.
+        assert response.count(b"HTTP/1.1 ") == response.count(b"HTTP/1.1 200 OK") == 1
         assert guest.is_closed
+
+
+@pytest.mark.parametrize("path", [b"/readyz/quorum", b"/health", b"/v1/status", b"/v1/cluster"])
+def test_a_full_node_gives_the_monitoring_the_same_status_as_one_with_room(path):
+    request = READ.replace(b"/key/a", path)
+    guest, response = ask(Served(connections_count=0), request + READ)
+    assert response.count(b"HTTP/1.1 ") == 1
+    assert response.split()[1] == ask(Served(), request)[1].split()[1] != b"503"
+    assert guest.is_closed
 
 
 @pytest.mark.parametrize("start", [b"", b"GET /livez HTTP/1.1\r\n"])

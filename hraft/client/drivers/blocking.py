@@ -520,7 +520,7 @@ class _ResponseStream:
             except (ssl.SSLError, ConnectionError):
                 self._socket.recv(1)  # Raises the reason if the node has sent one, for example that it requires a certificate.
                 raise
-        with self._errors(response_timeout, inf):
+        with self._errors(lambda _: response_timeout(timeout_seconds), inf):
             self._response = _patiently(self._socket, self.connection.getresponse, patience, ResponseLost)
         self.status = self._response.status
         self.headers = {name.lower(): value for name, value in self._response.headers.raw_items()}

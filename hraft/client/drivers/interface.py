@@ -32,7 +32,7 @@ OWN_CONNECTION = ("Connection", "close")
 
 _CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", None)
 #: Returns the time of a monotonic clock. On Linux it includes the time for which the machine was suspended, as leases do.
-#: Each call of the client reads it a dozen times, so it is no function of Python.
+#: Each call of the client reads it a dozen times, and a partial is cheaper than a Python function.
 monotonic_seconds: Callable[[], float] = time.monotonic if _CLOCK is None else partial(time.clock_gettime, _CLOCK)
 
 

@@ -93,7 +93,7 @@ def attempt_seconds(
     if is_slow:
         return max(0.0, min(longest_seconds, remaining_seconds / (1 if timeouts_count else 2)))
     quick_seconds = CLIENT_QUICK_ATTEMPT_SECONDS + (calls_count * _SECONDS_PER_CALL + size_bytes * _SECONDS_PER_BYTE)
-    # Nearly all calls are within the limits below, whose computation would be a twentieth of a call in a batch.
+    # A shortcut for nearly all calls. The rules below give the same result.
     if (
         not timeouts_count
         and usual_seconds is not None
