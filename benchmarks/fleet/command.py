@@ -55,7 +55,7 @@ def _run(stack: ExitStack, name: str, options: argparse.Namespace) -> list[str]:
         phases.wave(lambda stay: Crowd(stay, theirs, options.newcomers, clients), options.newcomers_rate or options.newcomers)
     for failure in options.failures.split(","):
         if failure != "none":
-            phases.fail(failure)
+            phases.fail(failure, options.pause_seconds)
     return phases.faults
 
 
@@ -74,6 +74,7 @@ def _parse(words: list[str]) -> argparse.Namespace:
     add("--tls", action="store_true", help="use TLS, and with hraft also a password")
     add("--cpu", type=float, default=1, help="the share of the time in which the nodes run")
     add("--failures", default="killed", help="a list of none, rolling (restart), killed (leader) and silent (leader)")
+    add("--pause-seconds", type=float, default=0, help="how long a rolling restart waits after each node is ready")
     add("--files", type=int, help="how many files each node may open")
     add("--newcomers", type=int, default=0, help="how many more programs come and go before the failures")
     add("--newcomers-rate", type=float, default=500, help="like --rate")

@@ -45,7 +45,7 @@ class Phases:
         time.sleep(TTL_SECONDS / 3)  # Until the last program renews, too.
         self._judge(elections_count=0)
 
-    def fail(self, failure: str) -> None:
+    def fail(self, failure: str, pause_seconds: float) -> None:
         """Judge the cluster after a failure. A failed leader stays away until the next phase."""
         self._nodes.repair()
         self._begin(failure)
@@ -53,6 +53,7 @@ class Phases:
             for node in self._nodes.up:
                 self._nodes.stop(node, signal.SIGTERM)
                 self._nodes.start(node)
+                time.sleep(pause_seconds)
         else:
             self._nodes.stop(self._nodes.leader(), signal.SIGKILL if failure == "killed" else signal.SIGSTOP)
         cores = self._count_cores()
