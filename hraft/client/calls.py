@@ -336,7 +336,7 @@ class Calls:
 
     async def renew(self, lease: int, within_seconds: float | None = None) -> LeaseTimes:
         """Renew a lease, so that it lives for its whole time to live again. Raises LeaseNotFound."""
-        request = Request("POST", f"{lease_path(lease)}/keepalive", body=b"")
+        request = Request("POST", f"{lease_path(lease)}/keepalive", body=b"", is_renewal=True)
         return encoding.read_lease(check_success(await self._call(request, self._deadline(within_seconds))).body)
 
     async def revoke(self, lease: int, within_seconds: float | None = None) -> DeleteResult:

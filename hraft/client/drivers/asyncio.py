@@ -142,7 +142,7 @@ class AsyncioDriver:
             method,
             URL(url, encoded=True),
             headers=headers,
-            data=body,
+            data=body or None,  # aiohttp would start a task to write even an empty one.
             allow_redirects=False,
             ssl=context or True,
             timeout=_NO_TIMEOUT if patience else _CONNECT_TIMEOUT,

@@ -302,7 +302,8 @@ async def grant_lease(client: Calls, ttl_seconds: Ttl, scope: Scope) -> Lease:
     deadline = calls._deadline()
     while True:
         sent_at = scope.driver.seconds()
-        granted = decode_write(await calls._write(Request("POST", "/v1/leases", body=body)), read_lease)
+        response = await calls._write(Request("POST", "/v1/leases", body=body))
+        granted, sent_at = decode_write(response, read_lease), response.waited_until or sent_at
         lease = Lease(client, granted.lease, granted.ttl_seconds, sent_at, scope)
         renewed_at = scope.driver.seconds()
         if lease.remaining_seconds > lease.ttl_seconds / 3 or renewed_at >= deadline:

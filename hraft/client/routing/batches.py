@@ -168,7 +168,7 @@ class Batches:
         if url not in self._proven and now < max(self._alone_until.get(url, now), self._alone_until.get("", now)):
             return None
         path, query, body = request.path, request.query, request.body or b""
-        if path.endswith("/keepalive") and path.startswith("/v1/leases/"):
+        if request.is_renewal:
             awaited = "renewal"
         elif not path.startswith(_PATHS) or len(body) > _BODY_BYTES or len(path) + len(query) > _TARGET_BYTES:
             return None
@@ -270,8 +270,8 @@ class Batches:
     async def _responses(self, url: str, cluster: str | None, requests: dict[object, _Attempt]) -> dict[object, Response]:
         parts, silences, durations = zip(*requests.values(), strict=True)
         request = batch_request(parts, cluster)
-        if parts[0].path.startswith("/v1/leases/"):  # A node serves renewals first, and decides that before it reads a body.
-            request = replace(request, headers=(("Priority", "u=0"),))
+        if parts[0].is_renewal:  # A node serves renewals first, and decides that before it reads a body.
+            request = replace(request, headers=(("Priority", "u=0"),), is_renewal=True)
         response = await self._exchange(url, request, max(silences), max(durations), self._scope)
         if 300 <= response.status < 400:
             raise BadResponse(f"it has the status {response.status}")

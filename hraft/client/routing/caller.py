@@ -238,7 +238,7 @@ class Caller:
             headers[_HEADER] = request.cluster
         now = self.driver.seconds()
         until = deadline if scope.is_background else self.timeouts.end_of_patience(now, deadline)
-        wait = Wait(self.probes, url, now, silence_seconds, until, request if scope.is_background else None)
+        wait = Wait(self.probes, url, now, silence_seconds, until, request, scope.is_background)
         # Without patience, a handshake has a short limit of its own.
         patience = wait.more_seconds if now + silence_seconds < until or scope.is_background else None
         if scope.is_background and request.is_streamed and self.probes.has_heard(url, now - _HEARD_SECONDS):
@@ -329,13 +329,17 @@ class _Call:
         if len(calls) > _FEW_CALLS_COUNT:
             return True
         seconds = self._deadline - self._started_at
-        until = self._started_at + min(_CONNECTION_WAIT_SECONDS, seconds / 3, seconds - 2 * (times.mean_seconds or 0.0))
-        while count := sum(call._uses_shared_connection for call in calls.copy()):
+        until = self._started_at + min(_CONNECTION_WAIT_SECONDS, seconds / 2, seconds - 1.5 * (times.mean_seconds or 0.0))
+        while (count := sum(call._uses_shared_connection for call in calls.copy())) or self._yields_to_renewal:
             now, is_slow = self._driver.seconds(), (times.longest_seconds or 0.0) > _SLOW_SECONDS
             if count > 1 or not is_slow or now < caller.has_spare_until or now >= until or self._scope.reason is not None:
                 return True
             await self._scope.pause(_LOOK_SECONDS)
         return False
+
+    @property
+    def _yields_to_renewal(self) -> bool:
+        return not self._request.is_renewal and any(call._request.is_renewal for call in self._caller.calls_in_progress.copy())
 
     async def _read_members(self, response: Response) -> None:
         """Read them before the call returns, because the node may fail right after it."""

@@ -159,14 +159,33 @@ class Probes:
 class Wait:
     """The wait of one attempt for the first byte of its response."""
 
-    __slots__ = ("_background", "_deadline", "_look_at", "_own", "_probe_at", "_probes", "_sent_at", "_silence_seconds", "_url")
+    __slots__ = (
+        "_deadline",
+        "_is_background",
+        "_look_at",
+        "_own",
+        "_probe_at",
+        "_probes",
+        "_request",
+        "_sent_at",
+        "_silence_seconds",
+        "_url",
+    )
 
     def __init__(
-        self, probes: Probes, url: str, sent_at: float, silence_seconds: float, deadline: float, background: Request | None
+        self,
+        probes: Probes,
+        url: str,
+        sent_at: float,
+        silence_seconds: float,
+        deadline: float,
+        request: Request,
+        is_background: bool,
     ) -> None:
-        """`background` is the request, if the program does not wait for it."""
+        """`is_background` means that the program does not wait for the request."""
         self._probes = probes
-        self._background = background
+        self._request = request
+        self._is_background = is_background
         self._url = url
         self._sent_at = sent_at
         self._silence_seconds = silence_seconds
@@ -208,9 +227,8 @@ class Wait:
 
     def _takes_full_node(self, now: float) -> bool:
         """A full node serves a renewal, too, but needs a new connection for each. So that is the last resort."""
-        is_renewal = self._background is not None and self._background.path.endswith("/keepalive")
         is_silent = not self._probes.has_heard(self._url, self._sent_at)
-        return is_renewal and is_silent and now - self._sent_at >= self._span_seconds / 2
+        return self._request.is_renewal and is_silent and now - self._sent_at >= self._span_seconds / 2
 
     @property
     def _span_seconds(self) -> float:
@@ -219,7 +237,7 @@ class Wait:
     def _probe_if_due(self, now: float, due_at: float) -> None:
         """Probe the other nodes in turn, and then the address of the attempt itself, on another connection."""
         own, endpoints = self._own, self._probes.endpoints
-        may_stay = self._background is not None and not self._background.is_streamed
+        may_stay = self._is_background and not self._request.is_streamed
         if not own and may_stay and self._probes.has_heard(self._url, self._sent_at):
             # Another call has left a connection that works, while this one may still wait for its handshake.
             own.append(self._probes.probe(self._url, self._sent_at, own, is_fresh=False))

@@ -110,12 +110,14 @@ class Sessions:
         """Send a write with the next serial. Return None if the session was given up before its turn."""
         serial = next(session.serials)
         try:
+            has_to_wait = serial > session.last_admitted or session.client_id is None
             if serial > session.last_admitted and not await self._wait_for_room(session, serial, deadline, scope):
                 return None
             if session.client_id is None:
                 await self._open(session, deadline, scope)
             if not has_same_ids(began_in, session.cluster) and has_ids(request):
                 raise LeaseNotFound("another cluster has replaced the one with this lease or revision", WRONG_CLUSTER)
+            waited_until = scope.driver.seconds() if has_to_wait else None
             key = (IDEMPOTENCY_KEY, f"{session.client_id}/{serial}")
             keyed = replace(request, headers=(*request.headers, key), is_repeatable=True, cluster=session.cluster)
             response = await self._caller.call(keyed, deadline, scope=scope)
@@ -124,7 +126,7 @@ class Sessions:
                 response = await self._settled(keyed, key, response, deadline, scope)
         finally:
             session.finish(serial)
-        return response
+        return replace(response, waited_until=waited_until) if has_to_wait else response
 
     async def _settled(self, keyed: Request, key: tuple[str, str], refusal: Response, deadline: float, scope: Scope) -> Response:
         """Try to learn the outcome of a write whose retry was refused before it reached the session.

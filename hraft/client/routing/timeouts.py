@@ -93,14 +93,6 @@ def attempt_seconds(
     if is_slow:
         return max(0.0, min(longest_seconds, remaining_seconds / (1 if timeouts_count else 2)))
     quick_seconds = CLIENT_QUICK_ATTEMPT_SECONDS + (calls_count * _SECONDS_PER_CALL + size_bytes * _SECONDS_PER_BYTE)
-    # A shortcut for nearly all calls. The rules below give the same result.
-    if (
-        not timeouts_count
-        and usual_seconds is not None
-        and usual_seconds <= quick_seconds <= CLIENT_FIRST_ATTEMPT_SECONDS <= longest_seconds
-        and quick_seconds <= remaining_seconds / 15
-    ):
-        return quick_seconds
     share_seconds = remaining_seconds / (15, 7, 3, 2, 1)[min(timeouts_count, 4)]
     doubled_seconds = CLIENT_FIRST_ATTEMPT_SECONDS * 2.0 ** min(timeouts_count, 16)
     # If pauses and quick failures use up the deadline, the shares stop growing, and a slow node would never get more time.

@@ -34,6 +34,8 @@ class Request(Struct, frozen=True):
     is_streamed: bool = False
     #: The cluster that a write is meant for. Nodes of other clusters reject it.
     cluster: str | None = None
+    #: Whether it only renews leases. Even a full node serves that.
+    is_renewal: bool = False
 
 
 class Response(Struct, frozen=True):
@@ -45,6 +47,8 @@ class Response(Struct, frozen=True):
     body: bytes = b""
     stream: ResponseStream | None = None
     had_unknown_outcome: bool = False
+    #: If a write has waited for its session: when that ended. No attempt was sent earlier.
+    waited_until: float | None = None
 
     @property
     def cluster(self) -> str | None:

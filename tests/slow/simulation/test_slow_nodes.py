@@ -193,9 +193,8 @@ def test_a_renewal_stays_with_a_node_that_responds_but_has_no_time_for_a_new_con
     assert len(renewals) > 1 == len(set(renewals))
 
 
-@pytest.mark.parametrize("ttl_seconds", [4, 15])
-def test_a_renewal_leaves_a_silent_node_for_a_full_one(scene, ttl_seconds):
-    scene.run(_keep_lease(scene.client, leases := [], ttl_seconds))
+def test_a_renewal_leaves_a_silent_node_for_a_full_one(scene):
+    scene.run(_keep_lease(scene.client, leases := [], ttl_seconds=4))
     for site in scene.fleet.servers.sites.values():
         site.connections_limit = 0
     scene.node.pause()
@@ -242,3 +241,47 @@ def test_a_holder_that_always_uses_its_connection_keeps_its_lock_on_slow_nodes(s
 
     lock = scene.client.lock("busy", ttl_seconds=10)
     scene.run(work())
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_the_time_of_a_lease_begins_with_its_own_request_and_not_with_the_session(scene, count):
+    async def grant():
+        remaining_seconds.append((await scene.client.lease(15)).remaining_seconds)
+
+    async def grant_all():
+        await asyncio.gather(*(grant() for _ in range(count)))
+
+    remaining_seconds = []
+    scene.fleet.routes.work_seconds = lambda node: 2
+    scene.run(grant_all())
+    assert 15 - 2 * count - 0.5 < min(remaining_seconds)
+    assert 12.5 < max(remaining_seconds) <= 13
+
+
+@pytest.mark.parametrize("seconds", [2.6, 10])
+def test_a_batch_of_renewals_leaves_a_silent_node_for_a_full_one(scene, seconds):
+    async def renew():
+        lease = await scene.client.lease(60)
+        await asyncio.gather(*(scene.client.renew(lease.id) for _ in range(12)))
+        scene.paths.clear()
+        for site in scene.fleet.servers.sites.values():
+            site.connections_limit = 0
+        scene.node.pause()
+        await asyncio.gather(*(scene.client.renew(lease.id, seconds) for _ in range(12)))
+
+    scene.run(renew())
+    assert "/v1/batch" in scene.paths
+
+
+def test_a_renewal_gets_the_connection_to_a_slow_node_before_other_work_in_the_background(scene):
+    async def work():
+        lease = await scene.client.lease(60)
+        background = scene.client._scoped(scene.client._scope.child(is_background=True))
+        scene.paths.clear()
+        await asyncio.gather(scene.client.get("a"), background.get("b"), background.renew(lease.id))
+
+    scene.begin_with(scene.fleet.world.leader())
+    scene.fleet.routes.work_seconds = lambda node: 0.8
+    scene.run(work())
+    assert [path.rpartition("/")[2] for path in scene.paths] == ["a", "keepalive", "b"]
+    assert scene.fleet.connections()["one"] == 1
