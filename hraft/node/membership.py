@@ -375,11 +375,14 @@ class MembershipChanges:
             await self._retry(lambda: self._check_lost(node_id))
         return await self._remove(node_id)
 
+    def _responds(self, node_id: str) -> bool | None:
+        """Return None if the node is no follower of this one."""
+        follower = self._node.status().followers.get(node_id)
+        return None if follower is None else follower.ticks_since_contact < self._election_timeout_ticks
+
     def _check_lost(self, node_id: str) -> None:
         """Raise ChangeRefused while a member responds, unless its disk has lost what it had acknowledged."""
-        follower = self._node.status().followers.get(node_id)
-        responds = follower is not None and follower.ticks_since_contact < self._election_timeout_ticks
-        if node_id == self._node.state.node_id or (responds and node_id not in self._node.wiped_peers):
+        if node_id == self._node.state.node_id or (self._responds(node_id) and node_id not in self._node.wiped_peers):
             raise _not_now(f"{name_of(node_id)!r} responds and has its data; to replace it anyway, stop it first")
 
     async def _transfer_away(self) -> None:
@@ -419,8 +422,7 @@ class MembershipChanges:
 
     def _begin_transfer(self, node_id: str) -> None:
         """Writes wait during a transfer, so none begins to a voter that does not respond."""
-        follower = self._node.status().followers.get(node_id) if node_id in self._node.configuration.voters else None
-        if follower is not None and follower.ticks_since_contact >= self._election_timeout_ticks:
+        if node_id in self._node.configuration.voters and self._responds(node_id) is False:
             raise _not_now(f"{name_of(node_id)!r} does not respond, so it cannot take over")
         self._node.transfer(node_id or None)
 

@@ -134,3 +134,11 @@ def test_stop_while_checking_join_is_no_failure(tmp_path: Path) -> None:
         service.stopService()
         reactor.pump([1.0] * 30)
     assert halted == []
+
+
+def test_a_node_warns_if_it_may_open_few_files(monkeypatch):
+    for count, is_warned in ((1023, True), (1024, False)):
+        monkeypatch.setattr("hraft.server.service.files_count", lambda _, count=count: count)
+        with capturedLogs() as events:
+            HraftService(DeafReactor(), parse("--inmem"))
+        assert any("ulimit -n" in event["log_format"] for event in events) == is_warned

@@ -18,6 +18,10 @@ tests:
       - {series: 'hraft_http_connections_limit{job="hraft", cluster="good", instance="g0"}', values: 100x30}
       - {series: 'hraft_http_connections{job="hraft", cluster="bad", instance="b0"}', values: 60x30}
       - {series: 'hraft_http_connections_limit{job="hraft", cluster="bad", instance="b0"}', values: 100x30}
+      - {series: 'hraft_http_watchers{job="hraft", cluster="good", instance="g0"}', values: 37x30}
+      - {series: 'hraft_http_watchers{job="hraft", cluster="bad", instance="b1"}', values: 38x30}
+      - {series: 'hraft_http_connections{job="hraft", cluster="bad", instance="b1"}', values: 38x30}
+      - {series: 'hraft_http_connections_limit{job="hraft", cluster="bad", instance="b1"}', values: 100x30}
       # One of two nodes is down, and the other one has a leader.
       - {series: 'up{job="hraft", cluster="degraded", instance="d0"}', values: 0x30}
       - {series: 'up{job="hraft", cluster="degraded", instance="d1"}', values: 1x30}
@@ -49,6 +53,8 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: bad, instance: b0, job: hraft, severity: warning}
             exp_annotations: {summary: "cluster bad: b0 lacks the connections for the clients of a failed node", runbook: docs/operating.md#many-programs}
+          - exp_labels: {cluster: bad, instance: b1, job: hraft, severity: warning}
+            exp_annotations: {summary: "cluster bad: b1 lacks the connections for the clients of a failed node", runbook: docs/operating.md#many-programs}
       - eval_time: 20m
         alertname: HraftStoreFillsUp
         exp_alerts:

@@ -86,6 +86,7 @@ class ClusterTests(TestCase):
             ("the certificate was issued by an unknown authority", "--cacert"),
             ("the other side does not use TLS", "--cacert"),
             ("connection refused", "start it"),
+            ("the limit of 9 connections is reached", "add replicas"),
         ):
             [finding] = findings_of_cluster([Look("n1", "u", error)])
             self.assertIn(advice, finding.advice)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
-from hraft.cli.operating.doctor.findings import Finding, Level
+from hraft.cli.operating.doctor.findings import ADVICE_FOR_CONNECTIONS, Finding, Level
 from hraft.cli.operating.doctor.looks import Login, Look, of_main_cluster
 from hraft.cli.operating.unreached_members import has_quorum, is_online
 from hraft.client.results import ClusterView
@@ -62,7 +62,7 @@ def _reached(looks: Sequence[Look]) -> Iterator[Finding]:
 def _advice_for(error: str) -> str:
     """Return what to do about a failed connection."""
     if "connections is reached" in error:
-        return "give the node more open files or memory, or add replicas: docs/operating.md#many-programs"
+        return ADVICE_FOR_CONNECTIONS
     if "our certificate has expired" in error:
         return "renew the certificate of --cert"
     if "certificate has expired" in error:

@@ -6,6 +6,8 @@ from collections.abc import Iterable
 from dataclasses import KW_ONLY, dataclass
 from enum import IntEnum
 
+ADVICE_FOR_CONNECTIONS = "give the node more open files or memory, or add replicas: docs/operating.md#many-programs"
+
 
 class Level(IntEnum):
     """The severity of a finding. The highest one is the exit code of the command."""

@@ -9,7 +9,7 @@ from datetime import datetime, timezone
 from typing import Final
 from urllib.parse import urlsplit
 
-from hraft.cli.operating.doctor.findings import Finding, Level
+from hraft.cli.operating.doctor.findings import ADVICE_FOR_CONNECTIONS, Finding, Level
 from hraft.cli.operating.doctor.looks import Look
 from hraft.cli.printing import mebibytes
 from hraft.errors import BadAddress
@@ -104,8 +104,7 @@ def _connections(look: Look) -> Iterator[Finding]:
     watches_count = min(count, look.metrics.get("hraft_http_watchers", 0))  # Those of gRPC share their connections.
     if most and (count >= _CONNECTIONS_SHARE * most or watches_count >= _WATCHES_SHARE * most):
         seen = f"{count:.0f} of {most:.0f} connections are in use, and the clients of a failed node would need more"
-        advice = "give the node more open files or memory, or add replicas: docs/operating.md#many-programs"
-        yield Finding(Level.WARNING, "connections", look.name, seen=seen, advice=advice)
+        yield Finding(Level.WARNING, "connections", look.name, seen=seen, advice=ADVICE_FOR_CONNECTIONS)
 
 
 def _clock(look: Look) -> Iterator[Finding]:
