@@ -336,8 +336,11 @@ class Calls:
 
     async def renew(self, lease: int, within_seconds: float | None = None) -> LeaseTimes:
         """Renew a lease, so that it lives for its whole time to live again. Raises LeaseNotFound."""
+        return encoding.read_lease((await self._send_renewal(lease, within_seconds)).body)
+
+    async def _send_renewal(self, lease: int, within_seconds: float | None) -> Response:
         request = Request("POST", f"{lease_path(lease)}/keepalive", body=b"", is_renewal=True)
-        return encoding.read_lease(check_success(await self._call(request, self._deadline(within_seconds))).body)
+        return check_success(await self._call(request, self._deadline(within_seconds)))
 
     async def revoke(self, lease: int, within_seconds: float | None = None) -> DeleteResult:
         """Revoke a lease, and delete its keys. Raises LeaseNotFound."""

@@ -138,11 +138,13 @@ class AsyncioDriver:
         loop = _loop_of_task()
         session = self._sessions[loop][0] if loop in self._sessions else await self._new_session(loop)
         context = self._files.context() if url.startswith("https:") else None
+        if body == b"":  # aiohttp would start a task to write it.
+            body, headers = None, {**headers, "Content-Length": "0"}
         request = session.request(
             method,
             URL(url, encoded=True),
             headers=headers,
-            data=body or None,  # aiohttp would start a task to write even an empty one.
+            data=body,
             allow_redirects=False,
             ssl=context or True,
             timeout=_NO_TIMEOUT if patience else _CONNECT_TIMEOUT,

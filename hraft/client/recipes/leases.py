@@ -133,13 +133,13 @@ class Lease:
             raise LeaseLost(f"another cluster has replaced the one with the lease {self.id}")
         sent_at = self._driver.seconds()
         try:
-            times = await calls.renew(self.id, max(0.001, self.remaining_seconds))
+            response = await calls._send_renewal(self.id, max(0.001, self.remaining_seconds))
         except LeaseNotFound as error:
             self._is_revoked = True
             self._revoke_at_close(False)
             self._lose()
             raise LeaseLost(str(error)) from error
-        self._expires_at = max(self._expires_at, sent_at + times.ttl_seconds)
+        self._expires_at = max(self._expires_at, (response.waited_until or sent_at) + read_lease(response.body).ttl_seconds)
 
     @property
     def _seconds_until_renewal(self) -> float:

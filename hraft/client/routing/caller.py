@@ -293,6 +293,7 @@ class _Call:
             await caller.check_clusters(self._deadline, self._scope)
         has_spare = self._scope.is_background and not request.is_streamed and await self._wait_for_connection()
         self._uses_shared_connection = not request.is_streamed
+        waited_until = self._driver.seconds() if request.is_renewal else None
         ways = Round(caller.endpoints, request.is_write, request.is_redirected and caller.endpoints.note_write())
         while True:
             has_failing_node, retry_after, full_error = False, None, ""
@@ -307,6 +308,8 @@ class _Call:
                         caller.has_spare_until = self._driver.seconds() + IDLE_SECONDS
                     if caller.endpoints.are_members_due:
                         await self._read_members(response)
+                    if waited_until is not None:
+                        return replace(response, waited_until=waited_until)
                     is_in_doubt = self._has_unknown_outcome and not is_result_of_all_attempts(request, response)
                     return replace(response, had_unknown_outcome=True) if is_in_doubt else response
                 # A node that redirects on request has not failed, even if the redirect leads nowhere: it can still forward.
@@ -329,7 +332,9 @@ class _Call:
         if len(calls) > _FEW_CALLS_COUNT:
             return True
         seconds = self._deadline - self._started_at
-        until = self._started_at + min(_CONNECTION_WAIT_SECONDS, seconds / 2, seconds - 1.5 * (times.mean_seconds or 0.0))
+        # More than a third of the time only if responses take that long: the other call may never get one.
+        share_seconds = max(seconds / 3, min(seconds / 2, times.longest_seconds or 0.0))
+        until = self._started_at + min(_CONNECTION_WAIT_SECONDS, share_seconds, seconds - 1.5 * (times.mean_seconds or 0.0))
         while (count := sum(call._uses_shared_connection for call in calls.copy())) or self._yields_to_renewal:
             now, is_slow = self._driver.seconds(), (times.longest_seconds or 0.0) > _SLOW_SECONDS
             if count > 1 or not is_slow or now < caller.has_spare_until or now >= until or self._scope.reason is not None:

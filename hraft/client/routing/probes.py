@@ -227,8 +227,8 @@ class Wait:
 
     def _takes_full_node(self, now: float) -> bool:
         """A full node serves a renewal, too, but needs a new connection for each. So that is the last resort."""
-        is_silent = not self._probes.has_heard(self._url, self._sent_at)
-        return self._request.is_renewal and is_silent and now - self._sent_at >= self._span_seconds / 2
+        since = now - self._span_seconds / 2
+        return self._request.is_renewal and self._sent_at <= since and not self._probes.has_heard(self._url, since)
 
     @property
     def _span_seconds(self) -> float:

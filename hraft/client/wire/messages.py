@@ -47,7 +47,7 @@ class Response(Struct, frozen=True):
     body: bytes = b""
     stream: ResponseStream | None = None
     had_unknown_outcome: bool = False
-    #: If a write has waited for its session: when that ended. No attempt was sent earlier.
+    #: If a write has waited for its session, or a renewal for a connection: when that ended. No attempt was sent earlier.
     waited_until: float | None = None
 
     @property

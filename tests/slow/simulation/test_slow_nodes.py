@@ -231,14 +231,17 @@ def test_a_renewal_waits_for_the_connection_to_a_slow_node(scene):
     assert scene.fleet.connections()["one"] == 1
 
 
-def test_a_holder_that_always_uses_its_connection_keeps_its_lock_on_slow_nodes(scene):
+@pytest.mark.parametrize("rest_seconds", [0, 4, 5, 6])
+def test_a_holder_that_always_uses_its_connection_keeps_its_lock_on_slow_nodes(scene, rest_seconds):
     async def work():
         async with lock:
+            await asyncio.sleep(rest_seconds)
             scene.fleet.routes.work_seconds = lambda node: 2.4
             for _ in range(25):
                 await scene.client.get("a")
             assert lock.is_held
 
+    scene.client._scope.phase = 0
     lock = scene.client.lock("busy", ttl_seconds=10)
     scene.run(work())
 
@@ -285,3 +288,15 @@ def test_a_renewal_gets_the_connection_to_a_slow_node_before_other_work_in_the_b
     scene.run(work())
     assert [path.rpartition("/")[2] for path in scene.paths] == ["a", "keepalive", "b"]
     assert scene.fleet.connections()["one"] == 1
+
+
+def test_a_renewal_leaves_a_node_that_falls_silent_after_a_last_response(scene):
+    scene.run(_keep_lease(scene.client, leases := [], ttl_seconds=4))
+    for site in scene.fleet.servers.sites.values():
+        site.connections_limit = 0
+    scene.node.pause()
+    while not scene.paths[-1].endswith("/keepalive"):
+        scene.fleet.world.run(0.02)
+    scene.client._caller.probes.heard_at[f"http://{scene.node.http_address}"] = scene.driver.seconds()
+    scene.fleet.run(10)
+    assert leases[0].is_held
