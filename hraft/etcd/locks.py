@@ -53,6 +53,7 @@ def _acquired(
         raise LeaseNotFound
     check_key(b"%b/%x" % (name, lease or 2**63 - 1))
     keys, queues = Keys(*queue_of(name), "write"), service.queues
+    puts: dict[bytes, int | None] = {}
 
     def check_user() -> None:
         if service.logins is not None:
@@ -68,9 +69,12 @@ def _acquired(
         queues.check()
         own_lease = lease or cast(LeaseGranted, await queues.submit(GrantLease(DEFAULT_TTL_SECONDS, request.user))).lease
         key = b"%b/%x" % (name, own_lease)
-        return answer(key, await queues.acquire(name, Put(key, value, own_lease), check_user))
+        puts[key] = None
+        record = await queues.acquire(name, Put(key, value, own_lease), check_user)
+        puts[key] = record.mod_revision
+        return answer(key, record)
 
-    return Call(ask, (keys, OfLease(lease)) if lease else (keys,))
+    return Call(ask, (keys, OfLease(lease)) if lease else (keys,), puts)
 
 
 def _written(service: EtcdService, transaction: Transaction) -> Plan[HeaderResponse]:

@@ -32,6 +32,7 @@ STALL_TOLD_SECONDS = 0.5
 CLOCK_JUMP_SECONDS = 3.0
 #: Log lines that are buffered while nothing reads the log.
 LOG_BACKLOG_LINES_COUNT = 1000
+_LOG_WRITE_BYTES = 32 * 1024
 
 
 #: FD_SETSIZE: the number of files that select(2) supports.
@@ -196,22 +197,28 @@ class LogFile(io.TextIOBase):
 
     def _run(self) -> None:
         while True:
-            job = self._jobs.get()
-            if isinstance(job, bytes):
-                self._write_line(job)
-            else:
+            # After each write, this thread waits for the interpreter's lock. With one line at a time, it would fall behind.
+            lines, count = bytearray(), 0
+            while isinstance(job := self._jobs.get(), bytes):
+                lines += job
+                count += 1
+                if self._jobs.empty() or len(lines) >= _LOG_WRITE_BYTES:
+                    break
+            if count:
+                self._write_lines(bytes(lines), count)
+            if callable(job):
                 job()
 
-    def _write_line(self, line: bytes) -> None:
+    def _write_lines(self, lines: bytes, count: int = 1) -> None:
         try:
-            self._write_all(line)
+            self._write_all(lines)
             lost_count = self._refused_count + self._failed_count - self._reported_count
             # Not while lines are still being lost, or there would be such a report after each line.
             if lost_count and self._jobs.qsize() < LOG_BACKLOG_LINES_COUNT // 2:
                 self._write_all(b"hraft: %d lines of this log were lost, because they could not be written\n" % lost_count)
                 self._reported_count += lost_count
         except OSError:
-            self._failed_count += 1
+            self._failed_count += count
 
     def _write_all(self, data: bytes) -> None:
         while data:
@@ -228,7 +235,7 @@ class LogFile(io.TextIOBase):
             mode = stat.S_IMODE(os.fstat(self._descriptor).st_mode)  # A new file is as private as the old one.
             opened = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, mode)
         except OSError as error:
-            self._write_line(f"hraft: cannot reopen the log file, continuing with the old one: {error}\n".encode())
+            self._write_lines(f"hraft: cannot reopen the log file, continuing with the old one: {error}\n".encode())
             return
         os.dup2(opened, self._descriptor, inheritable=False)
         os.close(opened)

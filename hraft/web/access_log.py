@@ -8,14 +8,23 @@ Nothing is recorded while neither of them is in use.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from urllib.parse import quote_from_bytes
 
 import msgspec
 from twisted.web.http import datetimeToLogString
 
 from hraft.errors import printable
 from hraft.http.messages import Request, Response
+from hraft.kv.ranges import TO_THE_LAST
+from hraft.web.noted_writes import NotedWrite
 from hraft.web.routing import Handler, Route
+
+#: The keys of one write that are beyond this size of its line are summarised.
+LOGGED_KEYS_BYTES = 64 * 1024
+#: A key is encoded as in a path, so it has no spaces, quotes, commas or equals signs.
+_encoded = partial(quote_from_bytes, safe="/:@")
 
 
 class Answered(msgspec.Struct, frozen=True):
@@ -28,6 +37,7 @@ class Answered(msgspec.Struct, frozen=True):
     response: Response
     seconds: float
     protocol: str
+    writes: Sequence[NotedWrite] = ()
 
 
 #: Called for each request, in the reactor thread.
@@ -35,7 +45,7 @@ Observer = Callable[[Answered], object]
 
 
 def access_log(write: Callable[[str], object], wall: Callable[[], float]) -> Observer:
-    """Return an observer that writes a line in the Common Log Format for each request, and the time that it took in seconds."""
+    """Return an observer that writes a line in the Common Log Format for each request, with its seconds and its changes."""
 
     def log(answered: Answered) -> None:
         request, response = answered.request, answered.response
@@ -46,9 +56,27 @@ def access_log(write: Callable[[str], object], wall: Callable[[], float]) -> Obs
         size = "-" if response.stream is not None or not response.body else len(response.body)
         who = f"{request.peer or '-'} - {_quoted(answered.user).replace(' ', '_') or '-'}"
         at = datetimeToLogString(wall())
-        write(f'{who} {at} "{asked}" {response.status} {size} {answered.seconds:.4f}\n')
+        end = seconds = f"{answered.seconds:.4f}"
+        if answered.writes:  # Some scripts take the seconds from the field after the size, and others from the last one.
+            end = " ".join([seconds, *(field for each in answered.writes for field in _fields_of(each)), seconds])
+        write(f'{who} {at} "{asked}" {response.status} {size} {end}\n')
 
     return log
+
+
+def _fields_of(write: NotedWrite) -> Iterator[str]:
+    yield f"revision={'unknown' if write.revision is None else write.revision}"
+    size_bytes, others = 0, []
+    for kind, key, end in write.changes:
+        if end is not None:
+            yield f"delete_range={_encoded(key)},{'' if end == TO_THE_LAST else _encoded(end)}"
+        elif size_bytes < LOGGED_KEYS_BYTES:
+            yield (field := f"{kind}={_encoded(key)}")
+            size_bytes += len(field) + 1
+        else:
+            others.append(key)
+    if others:
+        yield f"more={_encoded(min(others))},{_encoded(max(others))}"
 
 
 def _quoted(text: str) -> str:

@@ -94,6 +94,8 @@ class Call(msgspec.Struct, Generic[T], frozen=True):
 
     ask: Callable[[NodeService], Answer[T] | Awaitable[Answer[T]]]
     touches: tuple[Touch, ...] = ()
+    #: For the access log: the keys that `ask` puts by itself, with their revisions once it knows them.
+    puts: dict[bytes, int | None] | None = None
 
 
 class Then(msgspec.Struct, Generic[T], frozen=True):

@@ -7,6 +7,7 @@ import os
 import re
 from collections.abc import Iterator
 from pathlib import Path
+from threading import Event
 
 import pytest
 
@@ -62,7 +63,7 @@ def test_full_pipe_only_delays_the_log(pipe: Pipe) -> None:
 @pytest.mark.scenario("O7")
 def test_backlog_is_limited(pipe: Pipe) -> None:
     """Lines above the limit are dropped, and the log says how many."""
-    count = LOG_BACKLOG_LINES_COUNT + 500
+    count = LOG_BACKLOG_LINES_COUNT + 600
     for _ in range(count):
         pipe.log.write("x" * 999 + "\n")
     found, lost_count = "", 0
@@ -142,3 +143,15 @@ def test_terminal_escape_sequences_are_visible(tmp_path: Path) -> None:
         assert file.finish(60.0)
     expected = "peer \\x1b]0;owned\\x07 \\x9b2J \\x7f\\r\\u202egnp.exe caf\xe9\n\ttrace\n\x1e{}\n"
     assert expected == (tmp_path / "log").read_text("utf-8")
+
+
+def test_lines_that_wait_share_a_write(pipe, monkeypatch):
+    """Otherwise the access log of a busy node would lose lines."""
+    writes, is_queued = [], Event()
+    monkeypatch.setattr(pipe.log, "_write_all", writes.append)
+    pipe.log._jobs.put(is_queued.wait)
+    for _ in range(100):
+        pipe.log.write("a\n")
+    is_queued.set()
+    assert pipe.log.finish(PATIENCE_SECONDS)
+    assert writes == [b"a\n" * 100]

@@ -1,0 +1,122 @@
+"""Finds out which keys a request changes, for the access log. All doors make plans, so this is the same for each of them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import Any, Literal, NamedTuple, TypeVar, cast
+
+from msgspec.structs import replace
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.python.failure import Failure
+
+from hraft.errors import OutcomeUnknown
+from hraft.http.messages import Request
+from hraft.http.turns import Scheduler
+from hraft.kv.commands import (
+    Command,
+    Delete,
+    DeleteRange,
+    Increment,
+    Once,
+    Operation,
+    Put,
+    RevokeLease,
+    Set,
+    SetMany,
+    Transaction,
+)
+from hraft.kv.results import DeleteDone, LeaseEnded, OperationDone, Result, Transacted, TransactionDone, Written
+from hraft.kv.store import KeyValueStore
+from hraft.node import NodeService
+from hraft.web.plans import Answer, Call, Executor, Plan, Write, is_local, uses
+from hraft.web.routing import Handler
+
+T = TypeVar("T")
+
+
+class KeyChange(NamedTuple):
+    """A change of one key, or with an `end` of the keys in `[key, end)`."""
+
+    kind: Literal["put", "delete"]
+    key: bytes
+    end: bytes | None = None
+
+
+class NotedWrite(NamedTuple):
+    """Without a revision, the outcome is unknown, and `changes` are all that the command can make."""
+
+    revision: int | None
+    changes: list[KeyChange]
+
+
+class NotingExecutor(Executor):
+    """Carries out the plan of one request, and notes its user and its writes."""
+
+    def __init__(self, node: NodeService, scheduler: Scheduler, handler: Handler) -> None:
+        super().__init__(node, scheduler)
+        self._handler = handler
+        self.user = ""
+        #: By the id of the command: a write that is not redirected after all is executed as a second plan.
+        self._writes: dict[int, NotedWrite] = {}
+        self._calls: list[Call[Any]] = []
+
+    @property
+    def writes(self) -> list[NotedWrite]:
+        """The writes that have changed keys, or may have."""
+        puts = [NotedWrite(at, [KeyChange("put", key)]) for call in self._calls for key, at in (call.puts or {}).items()]
+        return [*self._writes.values(), *puts]
+
+    def plan_of(self, request: Request) -> Plan[Any]:
+        """Use this in place of the handler."""
+        self.user, plan = request.user, self._handler(request)
+        return plan if is_local(plan) else Call(lambda _: self.execute(plan), tuple(uses(plan)))
+
+    def execute(self, plan: Plan[T]) -> T | Deferred[T]:
+        if isinstance(plan, Call):
+            self._calls.append(plan)
+        if not isinstance(plan, Write):
+            return super().execute(plan)
+        write: Write[T] = plan
+        command = write.command.command if isinstance(write.command, Once) else write.command
+        # The result does not have the keys of a lease, and afterwards they are gone.
+        store = cast(KeyValueStore, self._node.state_machine)
+        lease = store.lease(command.lease) if isinstance(command, RevokeLease) else None
+        leased = [] if lease is None else list(lease.keys)
+
+        def note(result: Result | None) -> None:
+            changes = [*_changes_of(command, result), *(KeyChange("delete", key) for key in leased)]
+            if changes or (isinstance(result, LeaseEnded) and result.deleted_count):
+                self._writes.setdefault(id(command), NotedWrite(getattr(result, "revision", None), changes))
+
+        def answer(result: Result) -> Answer[T]:
+            note(result)
+            return write.answer(result)
+
+        def failed(failure: Failure) -> Failure:
+            if failure.check(OutcomeUnknown, CancelledError):
+                note(None)
+            return failure
+
+        answered = super().execute(replace(write, answer=answer))
+        return answered.addErrback(failed) if isinstance(answered, Deferred) else answered
+
+
+def _changes_of(step: Command | Operation, result: Result | OperationDone | None) -> Iterator[KeyChange]:
+    if (isinstance(result, Written) and not result.changed_count) or (
+        isinstance(result, DeleteDone) and not result.deleted_count
+    ):
+        return
+    if isinstance(step, Set | Put | Increment):
+        yield KeyChange("put", step.key)
+    elif isinstance(step, SetMany):
+        yield from (KeyChange("put", key) for key, _ in step.pairs)
+    elif isinstance(step, Delete):
+        yield KeyChange("delete", step.key)
+    elif isinstance(step, DeleteRange):
+        yield KeyChange("delete", step.start, step.end)
+    elif isinstance(step, Transaction):
+        executed: Iterable[tuple[Operation, OperationDone | None]] = ((each, None) for each in (*step.then, *step.otherwise))
+        if isinstance(result, Transacted | TransactionDone):
+            executed = zip(step.then if result.succeeded else step.otherwise, result.results, strict=False)
+        for operation, done in executed:
+            yield from _changes_of(operation, done)
