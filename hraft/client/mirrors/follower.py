@@ -115,6 +115,13 @@ class Follower:
         """The time since a node has confirmed that the mirror is current. Without changes, that happens every 15 s."""
         return self._driver.seconds() - self._last_confirmed_at
 
+    @property
+    def revision(self) -> int:
+        """The revision of the content that the program sees. It has every write to the prefix up to this one."""
+        if self._pairs is None:
+            raise RuntimeError(NOT_BEGUN)
+        return self._revision
+
     async def sync(self) -> None:
         """Return when the mirror has every write that was acknowledged before. Raises Unavailable, Refused, Closed."""
         await self._sync(self._caller.deadline())

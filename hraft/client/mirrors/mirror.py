@@ -101,6 +101,8 @@ class TypedMirror(Follower, Generic[T]):
         self._unconverted: _Steps = []
         self._rests_until = float("-inf")
         self._has_timer = False
+        #: Whether `value` is made of the present keys.
+        self._is_current = False
 
     @property
     def value(self) -> T:
@@ -109,6 +111,16 @@ class TypedMirror(Follower, Generic[T]):
         if self._good is None:
             raise RuntimeError(NOT_BEGUN)
         return self._good[0]
+
+    @property
+    def revision(self) -> int:
+        """The revision of `value`. It stays behind while the store does not fit the model."""
+        self._check_start()
+        # In this order, because another thread may be between two steps of a change.
+        revision, is_current, good = self._revision, self._is_current, self._good
+        if good is None:
+            raise RuntimeError(NOT_BEGUN)
+        return max(revision, good[1].position.revision) if is_current else good[1].position.revision
 
     @property
     def error(self) -> InvalidSettings | None:
@@ -143,6 +155,7 @@ class TypedMirror(Follower, Generic[T]):
         return self._good[1] if self._withheld or self._unconverted else super()._good_state()
 
     def _show(self, state: State, events: list[Event], is_behind: bool) -> tuple[int, list[Event]]:
+        self._is_current = False
         self._unconverted.append((state, events))
         if is_behind or self._driver.seconds() < self._rests_until:
             return state.position.revision, []
@@ -194,6 +207,7 @@ class TypedMirror(Follower, Generic[T]):
             events = self._withheld if count == len(steps) else merged([*withheld, *_events_of(steps[:count])])
             self._good, self._withheld = (result, replace(state, pairs=pairs)), merged(_events_of(steps[count:]))
         self._error = last if isinstance(last, InvalidSettings) else None
+        self._is_current = self._error is None
         now = self._driver.seconds()
         self._rests_until = now + (now - began_at) * _REST_SHARE
         return state.position.revision, events

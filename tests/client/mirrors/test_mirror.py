@@ -61,6 +61,25 @@ class MirrorTests(ClientTestCase):
         self.assertEqual({"a": "1", "c": "3"}, texts(mirror))
         self.assertEqual(([], []), (self.cluster.streams, self.cluster.clock.getDelayedCalls()))
 
+    def test_the_revision_is_that_of_the_content_which_the_program_sees(self) -> None:
+        def put(key, value):
+            return self.done(self.client.put(key, value)).revision
+
+        for options in ({}, {"model": Settings}):
+            self.assertRaises(RuntimeError, getattr, self.client.mirror("flags/", **options), "revision")
+        plain, typed = self.begun(), self.begun(model=Settings)
+        good = put("flags/page_size", "30")
+        self.assertEqual((good, good), (plain.revision, typed.revision))
+        wrong = put("flags/page_size", "many")
+        self.done(typed.sync())
+        self.assertEqual((wrong, good), (plain.revision, typed.revision))
+        deleted = self.done(self.client.delete("flags/page_size")).revision
+        self.assertEqual((deleted, deleted), (plain.revision, typed.revision))
+        other = put("other", "1")
+        for mirror in (plain, typed):
+            self.done(mirror.sync())
+            self.assertEqual(other, mirror.revision)
+
     def test_names_that_are_not_text(self) -> None:
         """Two keys with different bytes have different names."""
         self.cluster.apply(SetMany(((b"\xff", b"1"), (b"\xfe", b"2"), ("ключ".encode(), b"3"))))

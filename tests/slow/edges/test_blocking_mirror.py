@@ -134,6 +134,7 @@ def test_started_without_nodes(node, monkeypatch):
         assert [pytest.approx(0.1), 0, 0, 0] == waits
         blocking_driver.run(wait(60))
         assert {} == dict(mirror)
+        assert mirror.revision == client.get_many("late/").revision
 
 
 FORKS = """
