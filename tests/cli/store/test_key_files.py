@@ -111,8 +111,8 @@ def test_the_last_suffix_is_the_format() -> None:
     """Other parts of the name often describe an environment. A format that cannot be read is named."""
     assert {"url": b"http://a/?x=1"} == read(b'{"url":"http://a/?x=1"}', "env.json")
     assert {"a": b"1"} == read(b"key,value\na,1", "prod.env.csv") == read(b"a=1", ".env.production")
-    with pytest.raises(ValueError, match="YAML is not supported"):
-        read(b"a: b=1", "env.yaml")
+    with pytest.raises(ValueError, match="ini files are not supported"):
+        read(b"a: b=1", "env.ini")
 
 
 def test_nesting_becomes_slashes() -> None:

@@ -6,21 +6,30 @@ Files come from editors and spreadsheets, so they can have a byte order mark, UT
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from importlib.util import find_spec
 from pathlib import PurePath
 from typing import Final
 
-from hraft.cli.store.key_files.entries import Warn, quoted
+from hraft.cli.store.key_files.entries import Entry, Warn, quoted
 from hraft.cli.store.key_files.env import read_env, write_env
 from hraft.cli.store.key_files.nested import read_json, read_toml, write_json
 from hraft.cli.store.key_files.table import read_csv, write_csv
 from hraft.kv.json_input import in_utf8
 
-READERS: Final = {"json": read_json, "env": read_env, "csv": read_csv, "toml": read_toml}
+
+def _read_yaml(text: str, warn: Warn) -> Iterator[Entry]:
+    if find_spec("yaml") is None:
+        raise ValueError("YAML needs the extra `yaml` of hraft; to add it, run: pip install PyYAML")
+    from hraft.cli.store.key_files.yaml_documents import read_yaml
+
+    return read_yaml(text, warn)
+
+
+READERS: Final = {"json": read_json, "env": read_env, "csv": read_csv, "toml": read_toml, "yaml": _read_yaml}
 WRITERS: Final = {"json": write_json, "env": write_env, "csv": write_csv}
 #: Suffixes of formats that are not read, and what to do instead.
 _UNSUPPORTED: Final = {
-    **dict.fromkeys(("yaml", "yml"), "YAML is not supported; convert it to JSON, for example with `yq -o json`"),
     **dict.fromkeys(("xlsx", "xls", "ods"), "it is a spreadsheet; save it as CSV in UTF-8"),
     **{name: f".{name} files are not supported; convert it to JSON or TOML" for name in ("ini", "xml", "hcl", "properties")},
 }
@@ -59,7 +68,7 @@ def read_keys(
 def _format_of(name: str) -> str | None:
     """Return the format that the name of a file shows. Raises ValueError for an unsupported one."""
     parts = PurePath(name.lower()).name.split(".")
-    suffix = "csv" if parts[-1] == "tsv" else parts[-1]
+    suffix = {"tsv": "csv", "yml": "yaml"}.get(parts[-1], parts[-1])
     if suffix in READERS:
         return suffix
     if suffix in _UNSUPPORTED:

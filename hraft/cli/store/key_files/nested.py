@@ -16,8 +16,8 @@ from typing import Any
 
 import msgspec
 
-from hraft.cli.store.key_files.entries import Entry, Warn, quoted
-from hraft.cli.store.key_files.other_stores import is_of_etcd, read_consul, read_etcd
+from hraft.cli.store.key_files.entries import Entry, Incomplete, Warn, quoted
+from hraft.cli.store.key_files.other_stores import advice_for_listing, is_of_etcd, read_consul, read_etcd
 from hraft.kv.json_input import object_of
 
 
@@ -35,6 +35,8 @@ def read_json(text: str, warn: Warn) -> Iterator[Entry]:
     try:
         found = json.loads(text, object_pairs_hook=object_of, parse_int=raw, parse_float=raw, parse_constant=raw)
     except json.JSONDecodeError as error:
+        if error.msg == "Extra data" and (advice := advice_for_listing(json.loads(text[: error.pos]))):
+            raise ValueError(advice) from error
         raise ValueError(f"it is not JSON, which has no comments and no comma after the last item: {error}") from error
     if isinstance(found, list):
         yield from read_consul(found, warn)
@@ -43,6 +45,8 @@ def read_json(text: str, warn: Warn) -> Iterator[Entry]:
     elif is_of_etcd(found):
         yield from read_etcd(text, warn)
     else:
+        if advice := advice_for_listing(found):
+            warn(Incomplete(f"the names of its fields are taken for keys, but {advice}"))
         for key, value in found.items():
             is_binary = isinstance(value, dict) and value.keys() == {"base64"}
             yield from _flattened(key, _binary(key, value) if is_binary else value, warn)

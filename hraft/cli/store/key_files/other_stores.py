@@ -42,6 +42,20 @@ def read_consul(found: list[Any], warn: Warn) -> Iterator[Entry]:
         yield pair.key.encode(), pair.value, f"item {number}"
 
 
+def advice_for_listing(found: object) -> str | None:
+    """Return what to do if a JSON value describes keys in a form that is not read."""
+    if not isinstance(found, dict):
+        return None
+    if {"format", "cluster_id", "index"} <= found.keys():
+        return "it looks like a backup; import the output of `hraft export --from-backup FILE`"
+    is_record = "mod_revision" in found and ("key" in found or "key_base64" in found)
+    if is_record or (isinstance(found.get("kvs"), list) and "revision" in found):
+        return "it looks like a listing of hraft's keys; import the output of `hraft export`"
+    if "action" in found and isinstance(found.get("node"), dict) and found["node"].keys() & {"nodes", "dir", "modifiedIndex"}:
+        return 'it looks like a response of etcd 2; convert it to an object, such as {"colour": "blue"}'
+    return None
+
+
 def is_of_etcd(found: dict[str, Any]) -> bool:
     """Return whether a JSON object is a response of etcd."""
     return isinstance(found.get("header"), dict) and {"cluster_id", "revision"} <= found["header"].keys()

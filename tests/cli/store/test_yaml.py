@@ -1,0 +1,111 @@
+"""A YAML file has the keys of the same document as JSON. PyYAML's own writer and loader are the judges."""
+
+import json
+import re
+import sys
+
+import pytest
+import yaml
+from hypothesis import given
+from hypothesis import strategies as st
+
+from hraft.cli.store.key_files.formats import read_keys
+
+TEXTS = st.text(max_size=6) | st.sampled_from(["no", "010", "1.10", "22:22", "~", "", "<<", "=", "a/b", "2026-01-02", "a\nb\n"])
+# PyYAML writes the string 1e3 without quotes, and JSON's exponents in another way.
+TEXTS = TEXTS.filter(lambda text: not re.search(r"\d[eE][-+]?\d", text))
+VALUES = st.recursive(
+    st.none() | st.booleans() | st.integers() | st.integers(-999, 999).map(lambda number: number / 8) | TEXTS,
+    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(TEXTS, inner, max_size=3) | inner.map(lambda each: [each, each]),
+    max_leaves=6,
+)
+STYLES = st.fixed_dictionaries(
+    {
+        "default_flow_style": st.sampled_from([None, False, True]),
+        "default_style": st.sampled_from([None, None, '"', "|"]),
+        "line_break": st.sampled_from(["\n", "\r\n"]),
+        "explicit_start": st.booleans(),
+    }
+)
+
+
+def read(text, name="a.yaml", warn=pytest.fail, encoding="utf-8"):
+    return {key: (type(value), value) for key, value in read_keys(text.encode(encoding), name, None, warn).items()}
+
+
+@given(st.dictionaries(TEXTS, VALUES, max_size=4), STYLES, st.sampled_from(["utf-8", "utf-8-sig", "utf-16"]))
+def test_the_same_keys_as_json(document, style, encoding):
+    texts = yaml.safe_dump(document, sort_keys=False, **style), json.dumps(document)
+    try:
+        expected = read(texts[1], "a.json")
+    except ValueError as error:
+        expected = str(error)
+    for text in texts:
+        if isinstance(expected, str):
+            with pytest.raises(ValueError, match=re.escape(expected)):
+                read(text)
+        else:
+            assert read(text, encoding=encoding) == expected
+
+
+def test_comments_anchors_and_merges():
+    text = """# settings
+---
+base: &base {host: a, port: 1}  # shared
+other: &other {<<: *base, host: b, user: ~}
+db:
+  port: 2
+  <<: [*other, *base]
+  debug: True
+  note: |
+    Zoë
+    # stays
+"""
+    assert read((text + "---\n").replace("\n", "\r\n"), "env.yml") == read(json.dumps(yaml.safe_load(text)), "a.json")
+
+
+@pytest.mark.parametrize("text", ["no", "On", "010", "22:22", "0x1F", "1_000", "+49", ".5", ".inf", "1.10", "1e3", "2026-13-45"])
+def test_a_scalar_keeps_its_text(text):
+    warnings = []
+    found = read(f"\n{text}: {text}", warn=warnings.append)
+    assert found[text.encode()][1] == text.encode()
+    assert [each[:7] for each in warnings] == ([] if text in ("1.10", "1e3", "2026-13-45") else ["line 2:"])
+
+
+def _aliases(form):
+    return "a0: &a0 {a: 1}\n" + "".join(f"a{n + 1}: &a{n + 1} {form % ', '.join([f'*a{n}'] * 9)}\n" for n in range(30))
+
+
+REFUSALS = {
+    "line 3: 'b' occurs twice in one mapping, first in line 2": "a:\n  b: 1\n  'b': 1",
+    "line 2: a second document": "a: 1\n---\nb: 2",
+    "line 2: the tag '!Ref'": "\na: !Ref b",
+    "line 1: the tag '!!python/tuple'": "a: !!python/tuple [1]",
+    "line 1: the alias 'a' is inside": "a: &a [*a]",
+    "line 6: the aliases add": _aliases("[%s]"),
+    "line 6: the aliases add more": _aliases("{<<: [%s]}"),
+    "line 2: the aliases add": f"a: &a {'x' * 20_000}\nb: [{'*a, ' * 900}]",
+    "line 1: it is nested": "a: " + "[" * 5000,
+    "line 2: it is nested": "a:\n" + "- " * 5000,
+    "line 2: .*indent with spaces": "a:\n\tb: 1",
+    "line 2: YAML does not allow": "a: 1\nb: \x1b",
+    "line 1: .*undefined alias": "a: *b",
+    "line 1: a name cannot": "a: {{ b }}",
+    "line 1: << needs": "<<: 1",
+    "line 1: write a mapping": "A=1",
+    "line 1: half of a surrogate": r'a: "\ud800"',
+    "line 1: it is not YAML": r'a: "\UFFFFFFFF"',
+    "it is empty": "# nothing\n---\n",
+}
+
+
+@pytest.mark.parametrize("message", REFUSALS)
+def test_a_refusal_names_the_line(message):
+    with pytest.raises(ValueError, match=message):
+        read(REFUSALS[message])
+
+
+def test_without_the_library(monkeypatch):
+    monkeypatch.setitem(sys.modules, "yaml", None)
+    with pytest.raises(ValueError, match="pip install"):
+        read("a: 1")
