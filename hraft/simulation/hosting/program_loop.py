@@ -11,6 +11,7 @@ import traceback
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager
 from functools import cache
+from itertools import groupby
 from typing import Any, NoReturn
 
 from hraft.simulation.hosting.event_loop import EventLoop
@@ -28,6 +29,8 @@ _HRAFT_FOLDER = os.path.dirname(os.path.dirname(os.path.dirname(__file__)))
 #: Messages leave out the frames of these folders.
 _OWN_FOLDERS = (os.path.dirname(asyncio.__file__) + os.sep, _HRAFT_FOLDER + os.sep)
 _SHOWN_TASKS_COUNT = 10
+#: The files in which FastAPI and Starlette pass a function to a thread.
+_THREAD_POOL_FILES = tuple(os.path.join(os.sep, name, "concurrency.py") for name in ("fastapi", "starlette"))
 
 
 class _Task(asyncio.Task[Any]):
@@ -108,6 +111,11 @@ class ProgramLoop(EventLoop):
         way_out = "use cluster.client() for hraft, and replace everything else by a fake that waits with asyncio.sleep"
         frames = traceback.extract_stack()
         first = max((index for index, frame in enumerate(frames) if frame.filename.endswith("event_loop.py")), default=0)
+        if any(frame.filename.endswith(_THREAD_POOL_FILES) for frame in frames[first:]):
+            way_out = (
+                "FastAPI and Starlette run each plain `def` dependency, route or background task in a thread, "
+                "and each class or lambda, too; write it with `async def`, also in dependency_overrides"
+            )
         place = _format(frames[first:])
         self._world.report(Violation("real I/O and threads cannot be simulated", f"{what} was called: {way_out}\n{place}"))
         raise RuntimeError(f"{what} cannot be simulated: {way_out}")
@@ -190,4 +198,15 @@ def _awaiting_frames(coroutine: Any) -> Iterator[traceback.FrameSummary]:
 
 
 def _format(frames: Iterable[traceback.FrameSummary]) -> str:
-    return "".join(traceback.format_list([frame for frame in frames if not frame.filename.startswith(_OWN_FOLDERS)])).rstrip()
+    """Show the frames of the program, and the first and the last one of each passage through libraries."""
+    lines: list[str] = []
+    for is_library, group in groupby((each for each in frames if not each.filename.startswith(_OWN_FOLDERS)), _is_in_library):
+        passage = traceback.format_list(list(group))
+        if is_library and len(passage) > 3:
+            passage[1:-1] = [f"  ... {len(passage) - 2} more frames of libraries\n"]
+        lines += passage
+    return "".join(lines).rstrip()
+
+
+def _is_in_library(frame: traceback.FrameSummary) -> bool:
+    return not {"site-packages", "dist-packages"}.isdisjoint(frame.filename.split(os.sep))

@@ -14,6 +14,7 @@ import pytest
 import hraft
 from hraft.kv.commands import Set, encode_command
 from hraft.testing import Cluster, SafetyViolation
+from tests.support.requirements import needs_library
 
 needs_python_311 = pytest.mark.skipif(sys.version_info < (3, 11), reason="asyncio has no TaskGroup and no timeout")
 
@@ -412,6 +413,28 @@ def test_real_io_and_threads_end_the_run_even_if_the_program_catches_the_error(s
         port = server.getsockname()[1]
         with pytest.raises(SafetyViolation, match=r"(?s)seed 1: real I/O and threads cannot be simulated.*The last events"):
             simulated.run(main(port))
+
+
+@needs_library("fastapi")
+@pytest.mark.parametrize("dependency", [lambda: 1, lambda: (yield 1)], ids=["function", "generator"])
+def test_a_plain_dependency_of_fastapi_gets_advice_that_cures_it(dependency):
+    from fastapi import Depends, FastAPI
+
+    async def cured():
+        return 1
+
+    async def request():
+        sent = asyncio.Queue()
+        await app({"type": "http", "method": "GET", "path": "/", "query_string": b"", "headers": []}, forever, sent.put)
+        return sent.get_nowait()["status"]
+
+    app = FastAPI()
+    app.get("/", dependencies=[Depends(dependency)])(cured)
+    with pytest.raises(SafetyViolation, match=r"(?s)write it with `async def`.*await app\(") as caught:
+        Cluster(seed=1).run(request())
+    assert str(caught.value).count('  File "') < 10
+    app.dependency_overrides[dependency] = cured
+    assert 200 == Cluster(seed=1).run(request())
 
 
 def test_a_program_that_waits_for_ever_beside_a_lock_and_a_mirror_fails_with_its_line(simulated):
