@@ -40,6 +40,7 @@ from hraft import (
     TxnResult,
 )
 from hraft.contrib.keys import key_part
+from hraft.contrib.outages import CircuitBreaker
 
 __all__: list[str] = []
 
@@ -142,6 +143,15 @@ def _ttl_seconds(expiry: int) -> int | None:
     return expiry if expiry <= _LONGEST_TTL_SECONDS else None
 
 
+def _probe(client: BlockingClient | AsyncioClient, prefix: str) -> None:
+    """Make a write that changes nothing, because no counter has this key. A read can succeed while the disks hang."""
+    key = f"{prefix}%probe"
+    if isinstance(client, BlockingClient):
+        client.delete(key)
+    else:  # The event loop of the hit may have ended, or may only run during hits.
+        asyncio.run(client.delete(key))
+
+
 class _Counters(TimestampedSlidingWindow, Generic[C]):
     """The client and the keys of a storage."""
 
@@ -159,13 +169,16 @@ class _Counters(TimestampedSlidingWindow, Generic[C]):
             raise ConfigurationError(f"cannot use hraft as the storage: {error}") from None
         self._prefix = f"{key_prefix}:"
         self._logged_codes: set[str] = set()
+        self._breaker = CircuitBreaker(functools.partial(_probe, self._client, self._prefix))
 
     @contextmanager
-    def _logging_refusals(self) -> Iterator[None]:
-        """Log each kind of refusal once. A wrong token does not heal, and the libraries turn to their fallback silently."""
+    def _calling(self) -> Iterator[None]:
+        """Surround the calls that a request of the application waits for. In an outage, they fail at once."""
         try:
-            yield
+            with self._breaker.calling():
+                yield
         except Refused as error:
+            # A wrong token does not heal, and the libraries turn to their fallback silently.
             if error.code not in self._logged_codes:
                 self._logged_codes.add(error.code)
                 logging.getLogger("hraft").warning("the cluster refuses to count for the rate limits: %s", error)
@@ -214,26 +227,30 @@ class BlockingStorage(_Counters[BlockingClient], storage.Storage, storage.Slidin
 
     @_even_in_event_loop
     def incr(self, key: str, expiry: int, amount: int = 1) -> int:
-        with self._logging_refusals():
+        with self._calling():
             return self._client.increment(self._key(key), amount, ttl_seconds=_ttl_seconds(expiry))
 
     @_even_in_event_loop
     def get(self, key: str) -> int:
-        pair = self._client.get(self._key(key))
+        with self._calling():
+            pair = self._client.get(self._key(key))
         return 0 if pair is None else int(pair.value)
 
     @_even_in_event_loop
     def get_expiry(self, key: str) -> float:
-        return self._wall_seconds() + (self._client.ttl(self._key(key)) or 0)
+        with self._calling():
+            return self._wall_seconds() + (self._client.ttl(self._key(key)) or 0)
 
     @_even_in_event_loop
     def clear(self, key: str) -> None:
-        self._client.delete(self._key(key))
+        with self._calling():
+            self._client.delete(self._key(key))
 
     @_even_in_event_loop
     def check(self) -> bool:
         try:
-            self._client.get(self._prefix)
+            with self._calling():
+                self._client.get(self._prefix)
         except HraftError:
             return False
         return True
@@ -253,18 +270,20 @@ class BlockingStorage(_Counters[BlockingClient], storage.Storage, storage.Slidin
     def acquire_sliding_window_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
         now = self._wall_seconds()
         _, current = self._window_keys(key, expiry, now)
-        with self._logging_refusals():
+        with self._calling():
             txn = _admission(current, self._read_window(key, expiry, now), limit, expiry, amount)
             return txn is not None and _is_admitted(self._client.txn(txn.compare, txn.then, txn.otherwise))
 
     @_even_in_event_loop
     def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:
-        return self._read_window(key, expiry, self._wall_seconds())
+        with self._calling():
+            return self._read_window(key, expiry, self._wall_seconds())
 
     @_even_in_event_loop
     def clear_sliding_window(self, key: str, expiry: int) -> None:
         for each in self._window_keys(key, expiry, self._wall_seconds()):
-            self._client.delete(each)
+            with self._calling():
+                self._client.delete(each)
 
     def _read_window(self, key: str, expiry: int, now: float) -> _Window:
         # One transaction could read both keys, but it would be an entry in the log.
@@ -285,22 +304,26 @@ class AsyncioStorage(_Counters[AsyncioClient], asyncio_storage.Storage, asyncio_
         self._set_up(AsyncioClient, uri, key_prefix, options)
 
     async def incr(self, key: str, expiry: int, amount: int = 1) -> int:
-        with self._logging_refusals():
+        with self._calling():
             return await self._client.increment(self._key(key), amount, ttl_seconds=_ttl_seconds(expiry))
 
     async def get(self, key: str) -> int:
-        pair = await self._client.get(self._key(key))
+        with self._calling():
+            pair = await self._client.get(self._key(key))
         return 0 if pair is None else int(pair.value)
 
     async def get_expiry(self, key: str) -> float:
-        return self._wall_seconds() + (await self._client.ttl(self._key(key)) or 0)
+        with self._calling():
+            return self._wall_seconds() + (await self._client.ttl(self._key(key)) or 0)
 
     async def clear(self, key: str) -> None:
-        await self._client.delete(self._key(key))
+        with self._calling():
+            await self._client.delete(self._key(key))
 
     async def check(self) -> bool:
         try:
-            await self._client.get(self._prefix)
+            with self._calling():
+                await self._client.get(self._prefix)
         except HraftError:
             return False
         return True
@@ -318,16 +341,18 @@ class AsyncioStorage(_Counters[AsyncioClient], asyncio_storage.Storage, asyncio_
     async def acquire_sliding_window_entry(self, key: str, limit: int, expiry: int, amount: int = 1) -> bool:
         now = self._wall_seconds()
         _, current = self._window_keys(key, expiry, now)
-        with self._logging_refusals():
+        with self._calling():
             txn = _admission(current, await self._read_window(key, expiry, now), limit, expiry, amount)
             return txn is not None and _is_admitted(await self._client.txn(txn.compare, txn.then, txn.otherwise))
 
     async def get_sliding_window(self, key: str, expiry: int) -> tuple[int, float, int, float]:
-        return await self._read_window(key, expiry, self._wall_seconds())
+        with self._calling():
+            return await self._read_window(key, expiry, self._wall_seconds())
 
     async def clear_sliding_window(self, key: str, expiry: int) -> None:
         for each in self._window_keys(key, expiry, self._wall_seconds()):
-            await self._client.delete(each)
+            with self._calling():
+                await self._client.delete(each)
 
     async def _read_window(self, key: str, expiry: int, now: float) -> _Window:
         previous, current = self._window_keys(key, expiry, now)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import inspect
 import subprocess
 import sys
@@ -13,7 +14,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from hraft import BlockingClient, Credentials, HraftError, Put
+from hraft import BlockingClient, Credentials, HraftError, Put, Unavailable
 from tests.support import certificates
 from tests.support.ports import free_ports
 from tests.support.processes import PATIENCE_SECONDS, wait_until
@@ -38,11 +39,14 @@ class Door:
 
     def __init__(self, scheme):
         self.scheme = scheme
+        self.storages = []
         self.loop = asyncio.new_event_loop()
         self.strategies = (limits.aio if "async" in scheme else limits).strategies.STRATEGIES
 
     def storage(self, rest="", **options):
-        return storage_from_string(f"{self.scheme}://{rest}", **{"deadline_seconds": PATIENCE_SECONDS, **options})
+        made = storage_from_string(f"{self.scheme}://{rest}", **{"deadline_seconds": PATIENCE_SECONDS, **options})
+        self.storages.append(made)
+        return made
 
     def limiter(self, strategy, *arguments, **options):
         return self.strategies[strategy](self.storage(*arguments, **options))
@@ -67,6 +71,8 @@ class Door:
 def door(request):
     made = Door(request.param)
     yield made
+    for storage in made.storages:  # A probe must not reach a later test that gets the same port.
+        storage._breaker.outage = None
     made.done(made.loop.shutdown_asyncgens())
     made.loop.close()
 
@@ -195,6 +201,46 @@ def test_errors_arrive_as_the_library_expects(door, strategy, is_wrapped, kind):
     with pytest.raises(kind):
         door.done(limiter.hit(THREE, "ann"))
     assert door.done(limiter.storage.check()) is False
+
+
+def storage_in_outage(door):
+    storage = door.storage(f"localhost:{free_ports(1)[0]}", deadline_seconds=0.05)
+    with pytest.raises(Unavailable):
+        door.done(storage.incr("a", 60))
+    return storage
+
+
+@pytest.mark.parametrize("strategy", STRATEGIES)
+def test_in_an_outage_no_call_of_a_limiter_uses_the_client(door, strategy):
+    storage = storage_in_outage(door)
+    storage._client = None
+    limiter = door.strategies[strategy](storage)
+    for call in (limiter.hit, limiter.test, limiter.get_window_stats, limiter.clear):
+        with pytest.raises(Unavailable, match=r"until the cluster responds again.*localhost"):
+            door.done(call(THREE, "ann"))
+    assert door.done(storage.check()) is False
+
+
+@pytest.mark.parametrize("end", ["closed", "collected"])
+def test_the_probes_end_with_their_storage(door, end):
+    outage = storage_in_outage(door)._breaker.outage
+    if end == "closed":
+        door.done(door.storages[0]._client.close())
+    else:
+        door.storages.clear()
+        gc.collect()
+    outage.join(PATIENCE_SECONDS)
+    assert not outage.is_alive()
+
+
+def test_a_probe_is_an_entry_of_the_log_that_changes_nothing(cluster):
+    [node] = cluster.start(1)
+    with BlockingClient(node.http_address) as client:
+        client.put("LIMITS:a", "1")
+        page, index = client.get_many(""), node.status()["commit_index"]
+        adapter._probe(client, "LIMITS:")
+        assert page == client.get_many("")
+        assert index < node.status()["commit_index"]
 
 
 def test_a_refusal_is_logged_once_because_a_fallback_would_hide_it(door, client, caplog):
