@@ -11,10 +11,12 @@ from __future__ import annotations
 import logging
 import os
 import socket
+import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, wait
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import datetime
 from hashlib import sha256
 from typing import Any
@@ -23,6 +25,7 @@ import click
 import msgspec
 from celery import Celery, beat
 from celery.exceptions import ImproperlyConfigured, OperationalError
+from celery.utils.imports import symbol_by_name
 
 from hraft import BlockingClient, Delete, HraftError, Put, Refused
 from hraft.contrib.keys import key_part
@@ -44,6 +47,11 @@ _REFUSAL_PAUSE_SECONDS = 10.0
 _CLOCK_DIFFERENCE_SECONDS = 60
 #: A transaction can have 128 operations, and the fence needs some of them.
 _OPERATIONS_COUNT = 100
+#: How often the elected beat reads the last runs again. It stays elected through a quick restore, which puts back older ones.
+_RELOAD_INTERVAL_SECONDS = 60
+_SETTINGS = ("hraft_beat_prefix", "hraft_beat_ttl_seconds")
+#: Parts of the names of settings that belong to RedBeat, and to the schedulers for SQLAlchemy and MongoDB.
+_FOREIGN_SETTINGS = ("redbeat_", "beat_dburi", "mongodb_scheduler_")
 
 
 class _LastRun(msgspec.Struct):
@@ -79,6 +87,9 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         self._is_sending = False
         self._has_failed_to_send = False
         self._is_busy = False
+        #: The last runs that this beat has seen in the store, by their keys, and when it reads them again.
+        self._known_runs: dict[bytes, _LastRun] = {}
+        self._reload_at = 0.0
         super().__init__(app, *arguments, **options)
 
     @property
@@ -90,6 +101,14 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         # In the order of the default scheduler. That of the base class drops `celery.backend_cleanup`.
         self.merge_inplace(self.app.conf.beat_schedule)
         self.install_default_entries(self.schedule)
+        _warn_of_ignored_settings(self.app)
+        if sign := _sign_of_other_scheduler(self):
+            _log.warning(
+                "beat: %s, but hraft's scheduler sends only the entries of beat_schedule. Tasks that another scheduler keeps,"
+                " as in a database or in Redis, are not sent. To send them, run that scheduler under a lock instead:"
+                " hraft lock NAME -- celery -A APP beat (see libraries.md)",
+                sign,
+            )
 
     # --- sending ---------------------------------------------------------------------------------
 
@@ -102,6 +121,8 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
                     self._step_down()
                 if not self._is_sending and not self._try_to_take_over():
                     return _WAITING_PAUSE_SECONDS
+                if time.monotonic() >= self._reload_at:
+                    self._load_last_runs()
                 pause_seconds: float = super().tick(*arguments, **options)
             except (HraftError, OperationalError) as error:
                 _log.warning("beat: not sending tasks, and trying again: %s", error)
@@ -116,6 +137,7 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         """Store that the entry runs now. Celery sends the task unless this raises an error."""
         next_entry = super().reserve(entry)
         self._election.txn([self._put(next_entry)])
+        self._known_runs[self._key(entry)] = self._run_of(next_entry)
         return next_entry
 
     def apply_async(self, *arguments: Any, **options: Any) -> Any:
@@ -212,23 +234,37 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         values = {pair.key: pair.value for pair in self._client.items(f"{self._prefix}runs/")}
         changes: list[Put | Delete] = []
         for entry in self.schedule.values():
-            run = self._last_run(entry, values.pop(self._key(entry), None))
-            now = entry.default_now()
-            if run is None:
-                # A daily task would never be due if each new beat began its first interval again.
-                entry.last_run_at = dict(self.app.conf.beat_schedule.get(entry.name, {})).get("last_run_at") or now
+            if self._continue_from(self._last_run(entry, values.pop(self._key(entry), None)), entry):
                 changes.append(self._put(entry))
-            else:
-                # JSON has only the offset, and a crontab needs the zone to find its next run after a change of summer time.
-                entry.last_run_at = run.last_run_at.astimezone(now.tzinfo) if now.tzinfo else run.last_run_at
-                entry.total_run_count = run.total_run_count
-                if entry.last_run_at.timestamp() > now.timestamp() + _CLOCK_DIFFERENCE_SECONDS:
-                    words = "beat: the last run of %r is in the future, at %s. Correct the clocks, or delete the key %r."
-                    _log.warning(words, entry.name, entry.last_run_at, self._key(entry).decode())
         changes += map(Delete, values)
         for first in range(0, len(changes), _OPERATIONS_COUNT):
             self._election.txn(changes[first : first + _OPERATIONS_COUNT])
         self.populate_heap()
+        self._reload_at = time.monotonic() + _RELOAD_INTERVAL_SECONDS
+
+    def _continue_from(self, stored: _LastRun | None, entry: beat.ScheduleEntry) -> bool:
+        """Give the entry its last run. Return whether that has to be stored."""
+        key, now = self._key(entry), entry.default_now()
+        known = self._known_runs.get(key)
+        if stored is None:
+            # A daily task would never be due if each new beat began its first interval again.
+            first_at = dict(self.app.conf.beat_schedule.get(entry.name, {})).get("last_run_at")
+            entry.last_run_at = first_at if first_at and not (known and known.total_run_count) else now
+            return True
+        run = stored
+        if known and known.last_run_at.timestamp() > stored.last_run_at.timestamp() and not _is_in_future(known, now):
+            words = "beat: the last run of %r has gone back to %s, as after a restore. Keeping the run at %s."
+            _log.warning(words, entry.name, stored.last_run_at, known.last_run_at)
+            run = known
+        # JSON has only the offset, and a crontab needs the zone to find its next run after a change of summer time.
+        entry.last_run_at = run.last_run_at.astimezone(now.tzinfo) if now.tzinfo else run.last_run_at
+        entry.total_run_count = run.total_run_count
+        if _is_in_future(run, now):
+            words = "beat: the last run of %r is in the future, at %s. Correct the clocks, or delete the key %r."
+            _log.warning(words, entry.name, entry.last_run_at, key.decode())
+        else:
+            self._known_runs[key] = run
+        return run is not stored
 
     def _last_run(self, entry: beat.ScheduleEntry, value: bytes | None) -> _LastRun | None:
         if value is None:
@@ -251,10 +287,12 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
     def _key(self, entry: beat.ScheduleEntry) -> bytes:
         return f"{self._prefix}runs/{key_part(str(entry.name))}".encode()
 
+    def _run_of(self, entry: beat.ScheduleEntry) -> _LastRun:
+        return _LastRun(entry.last_run_at, entry.total_run_count, *self._zone())
+
     def _put(self, entry: beat.ScheduleEntry) -> Put:
-        run = _LastRun(entry.last_run_at, entry.total_run_count, *self._zone())
         # A library that fakes the clock, or a `nowfun`, can return a subclass of datetime.
-        return Put(self._key(entry), msgspec.json.encode(run, enc_hook=datetime.isoformat))
+        return Put(self._key(entry), msgspec.json.encode(self._run_of(entry), enc_hook=datetime.isoformat))
 
 
 def _in_background(work: Callable[[], object]) -> Future[object]:
@@ -269,6 +307,39 @@ def _in_background(work: Callable[[], object]) -> Future[object]:
 
     threading.Thread(target=run, name="hraft beat", daemon=True).start()
     return future
+
+
+def _is_in_future(run: _LastRun, now: datetime) -> bool:
+    return run.last_run_at.timestamp() > now.timestamp() + _CLOCK_DIFFERENCE_SECONDS
+
+
+def _sign_of_other_scheduler(scheduler: Scheduler) -> str | None:
+    """Return what suggests that the application has entries elsewhere. Many name their scheduler only in the command."""
+    settings = scheduler.app.conf
+    if settings.beat_scheduler and not _can_replace(scheduler, settings.beat_scheduler):
+        return f"the setting beat_scheduler is {settings.beat_scheduler!r}"
+    django = sys.modules.get("django.apps")
+    if django and django.apps.ready and django.apps.is_installed("django_celery_beat"):
+        return "django_celery_beat is in INSTALLED_APPS"
+    for name in map(str, settings):
+        if any(part in name.lower() for part in _FOREIGN_SETTINGS):
+            return f"the application has the setting {name!r}"
+    return None if settings.beat_schedule else "the schedule is empty"
+
+
+def _can_replace(scheduler: Scheduler, configured: object) -> bool:
+    with suppress(Exception):  # It may be an alias such as "django", or its import may fail in any way.
+        kind = symbol_by_name(configured)
+        return kind is beat.PersistentScheduler or isinstance(scheduler, kind)
+    return False
+
+
+def _warn_of_ignored_settings(app: Celery) -> None:
+    """Celery translates only its own uppercase names. Reading ours would give beats of two releases an election each."""
+    for name in [name for name in map(str, app.conf) if "hraft_beat" in name.lower()]:
+        if not any(name.lower().endswith(each) and app.conf.get(each) == app.conf.get(name) for each in _SETTINGS):
+            words = "beat: the setting %r has no effect. Set app.conf.%s or app.conf.%s, in lowercase."
+            _log.warning(words, name, *_SETTINGS)
 
 
 def _prefix_of(app: Celery) -> str:

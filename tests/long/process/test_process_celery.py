@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import shutil
 import signal
 from collections import Counter
 from contextlib import ExitStack
 
+import pytest
+
+from tests.support.client_examples import DOCS
 from tests.support.processes import PATIENCE_SECONDS, wait_until
 from tests.support.programs import Program
 from tests.support.requirements import needs_library
@@ -134,3 +138,57 @@ def test_a_wrong_setting_ends_beat_without_a_traceback(cluster):
         assert 1 == beat.process.wait(PATIENCE_SECONDS)
     assert "Error: hraft tells applications apart by their names" in beat.log()
     assert "Traceback" not in beat.log()
+
+
+#: `bills` is due once after the file `midnight` was created, as a crontab is after its time.
+NIGHTLY = """
+import os
+
+from celery import Celery
+from celery.schedules import BaseSchedule
+
+
+class Nightly(BaseSchedule):
+    def is_due(self, last_run_at):
+        return os.path.exists("midnight") and last_run_at.timestamp() < os.path.getmtime("midnight"), 0.1
+
+
+app = Celery("shop", broker="memory://")
+app.conf.beat_schedule = {"bills": {"task": "bills", "schedule": Nightly()}, "pulse": {"task": "pulse", "schedule": 0.2}}
+app.conf.hraft_beat_ttl_seconds = 2
+"""
+
+
+@pytest.mark.parametrize("keeps_running", [True, False], ids=["a running beat", "the step of the manual"])
+def test_a_restore_repeats_no_run(cluster, keeps_running):
+    def run(*words):
+        with Program(cluster, "command", *words) as command:
+            assert 0 == command.process.wait(PATIENCE_SECONDS), command.log()
+
+    def wait_for_pulses(beat):
+        count = beat.log().count("due task pulse")
+        wait_until(lambda: beat.log().count("due task pulse") >= count + 3, "the beat sends tasks")
+
+    [node] = cluster.start(1)
+    (cluster.folder / "shop.py").write_text(NIGHTLY)
+    with Program(cluster, "first", *BEAT, "--loglevel", "INFO") as first:
+        wait_for_pulses(first)
+        run("hraft", "backup", "backup.jsonl")
+        (cluster.folder / "midnight").touch()
+        wait_until(lambda: "due task bills" in first.log(), "the nightly task is sent")
+        count = first.log().count("beat: no")
+        node.kill()
+        wait_until(lambda: first.log().count("beat: no") > count, "the beat steps down")
+        if not keeps_running:
+            first.kill()
+        shutil.rmtree(node.directory)
+        run("hraft", "restore", "backup.jsonl", str(node.directory), "--raddr", node.raft_address)
+        node.start().wait_until_started()
+        if keeps_running:
+            wait_for_pulses(first)
+        else:
+            [step] = [line for line in (DOCS / "libraries.md").read_text("utf-8").splitlines() if "    hraft del" in line]
+            run(*step.split())
+    with Program(cluster, "second", *BEAT, "--loglevel", "INFO") as second:
+        wait_for_pulses(second)
+    assert 1 == (first.log() + second.log()).count("due task bills")

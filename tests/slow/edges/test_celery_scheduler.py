@@ -264,6 +264,43 @@ def test_a_last_run_in_the_future_gets_a_warning_with_its_key(world, caplog):
     assert "or delete the key 'celery/shop/runs/report'" in caplog.text
 
 
+def test_a_beat_forgets_its_own_run_in_the_future_when_the_key_is_replaced(world, client):
+    first = world.elected_beat()
+    world.pass_time(days=30)
+    first.tick()
+    first._step_down()
+    world.pass_time(days=-30)
+    client.delete("celery/shop/runs/report")
+    world.elected_beat().close()
+    world.run(elect(first), seconds=61)
+    assert ["report"] * 2 == world.tasks()
+
+
+@pytest.mark.parametrize("stays_elected", [False, True])
+@pytest.mark.parametrize("is_in_backup", [True, False])
+@pytest.mark.parametrize("is_own_run", [True, False])
+def test_a_known_run_is_not_repeated_when_its_key_goes_back(world, client, monkeypatch, stays_elected, is_in_backup, is_own_run):
+    monkeypatch.setattr("hraft.contrib.celery._RELOAD_INTERVAL_SECONDS", 0 if stays_elected else 3600)
+    schedule = {"report": {"task": "report", "schedule": crontab(1, 0), "last_run_at": world.now}}
+    beat = world.elected_beat(schedule)
+    old = client.get("celery/shop/runs/report")
+    world.run(beat, seconds=90)
+    if not is_own_run:
+        beat.close()
+        beat = world.elected_beat(schedule)
+    client.delete(old.key)
+    if is_in_backup:
+        client.put(old.key, old.value)
+    if not stays_elected:
+        beat._step_down()
+    elect(beat).close()
+    successor = world.elected_beat(schedule)
+    assert ["report"] == world.tasks()
+    world.pass_time(days=1)
+    world.run(successor, seconds=1)
+    assert 2 == world.tasks().count("report")
+
+
 def test_the_schedule_can_have_entry_objects(world):
     entry = ScheduleEntry(task="report", schedule=60, app=world.app())
     world.run(world.elected_beat({"report": entry}), seconds=61)
@@ -354,3 +391,41 @@ def test_settings_are_found_in_a_namespace_as_django_has_it():
 def test_a_wrong_setting_is_explained(settings, words):
     with pytest.raises(ImproperlyConfigured, match=words):
         World().beat(**settings)
+
+
+class OwnScheduler(PersistentScheduler):
+    """It may have its entries anywhere."""
+
+
+@pytest.mark.parametrize(
+    ("namespace", "settings", "words"),
+    [
+        (None, {}, None),
+        (None, {"beat_scheduler": "hraft.contrib.celery.Scheduler", "hraft_beat_prefix": "a"}, None),
+        (None, {"beat_scheduler": "celery.beat:Scheduler"}, None),
+        (None, {"beat_scheduler": Scheduler}, None),
+        (None, {"beat_scheduler": OwnScheduler}, "OwnScheduler"),
+        (None, {"beat_scheduler": "django"}, "beat_scheduler is 'django'"),
+        (None, {"CELERYBEAT_SCHEDULER": "redbeat.RedBeatScheduler"}, "RedBeatScheduler"),
+        ("CELERY", {"CELERY_BEAT_SCHEDULER": "missing:Scheduler"}, "hraft lock NAME --"),
+        ("CELERY", {"CELERY_REDBEAT_REDIS_URL": "redis://:s3cret@localhost"}, "'CELERY_REDBEAT_REDIS_URL'"),
+        ("CELERY", {"CELERY_HRAFT_BEAT_PREFIX": "a", "CELERY_HRAFT_BEAT_TTL_SECONDS": 5}, None),
+        ("CELERY", {"HRAFT_BEAT_TTL_SECONDS": 5}, "'HRAFT_BEAT_TTL_SECONDS' has no effect"),
+        (None, {"CELERY_TIMEZONE": "UTC", "HRAFT_BEAT_PREFIX": "a"}, "'HRAFT_BEAT_PREFIX' has no effect"),
+        (None, {"CELERY_TIMEZONE": "UTC", "hraft_beat_prefix": "a"}, None),
+        (None, {"CELERY_HRAFT_BEAT_PREFIX": "a"}, "has no effect"),
+        (None, {"hraft_beat_ttl": 5}, "has no effect"),
+    ],
+)
+def test_settings_that_beat_does_not_follow_get_a_warning(caplog, namespace, settings, words):
+    app = Celery("shop", set_as_current=False)
+    app.config_from_object(type("Settings", (), settings), namespace=namespace)
+    app.conf.beat_schedule.update(MINUTELY)
+    Scheduler(app).close()
+    assert ([True] if words else []) == [str(words) in message for message in caplog.messages]
+    assert "s3cret" not in caplog.text
+
+
+def test_an_empty_schedule_gets_a_warning(caplog):
+    World().beat({}).close()
+    assert "the schedule is empty" in caplog.text
