@@ -98,6 +98,7 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         return f"    . hraft -> {self._prefix}"
 
     def setup_schedule(self) -> None:
+        """Take the entries of `beat_schedule`, and warn of the settings that this scheduler does not follow."""
         # In the order of the default scheduler. That of the base class drops `celery.backend_cleanup`.
         self.merge_inplace(self.app.conf.beat_schedule)
         self.install_default_entries(self.schedule)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 import threading
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from time import sleep
 from weakref import ref
 
 from hraft import OutcomeUnknown, Unavailable
@@ -56,6 +56,7 @@ class _Outage(threading.Thread):
         return self._process_id == os.getpid() and self.is_alive()
 
     def run(self) -> None:
+        """Probe until the cluster responds."""
         # Any other error, such as a refused login, ends the outage, so that the next call raises it to the program.
         with suppress(Exception):
             while self._is_needed():
@@ -64,7 +65,7 @@ class _Outage(threading.Thread):
                     return
                 except (Unavailable, OutcomeUnknown) as error:
                     self.reason = str(error)
-                time.sleep(_PAUSE_SECONDS)
+                sleep(_PAUSE_SECONDS)
 
     def _is_needed(self) -> bool:
         """Calls that fail together can each start a thread. Only the last one goes on."""

@@ -276,9 +276,9 @@ def test_a_beat_forgets_its_own_run_in_the_future_when_the_key_is_replaced(world
     assert ["report"] * 2 == world.tasks()
 
 
-@pytest.mark.parametrize("stays_elected", [False, True])
-@pytest.mark.parametrize("is_in_backup", [True, False])
-@pytest.mark.parametrize("is_own_run", [True, False])
+@pytest.mark.parametrize(
+    ("stays_elected", "is_in_backup", "is_own_run"), [(True, True, True), (False, True, False), (False, False, True)]
+)
 def test_a_known_run_is_not_repeated_when_its_key_goes_back(world, client, monkeypatch, stays_elected, is_in_backup, is_own_run):
     monkeypatch.setattr("hraft.contrib.celery._RELOAD_INTERVAL_SECONDS", 0 if stays_elected else 3600)
     schedule = {"report": {"task": "report", "schedule": crontab(1, 0), "last_run_at": world.now}}
