@@ -4,7 +4,7 @@
 from what the keys say. Defaults, validators and the environment belong to msgspec or pydantic.
 
 `models` reads annotations and calls the libraries, `spellings` reads one value, `documents` puts the values together, `reasons`
-explains errors, and `reader` is what the others use.
+explains errors, `sources` asks a `BaseSettings`, `paths` finds values, and `reader` is what the others use.
 """
 
 from hraft.client.mirrors.settings.reader import SettingsReader

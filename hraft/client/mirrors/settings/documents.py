@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
+from functools import cache
 from typing import Any, Literal, NamedTuple, get_args, get_origin, get_type_hints
 
 from hraft.client.mirrors.settings.models import (
@@ -11,17 +12,18 @@ from hraft.client.mirrors.settings.models import (
     Field,
     OwnDocument,
     arguments_of,
-    environment_of,
     fields_of,
     has_fields,
     is_class,
     is_model,
     is_pydantic,
+    is_settings,
     item_annotation,
     needs_own_document,
     pydantic_config,
     tag_of,
 )
+from hraft.client.mirrors.settings.sources import collected
 from hraft.client.mirrors.settings.spellings import Fraction, Spelling, choices_of, decoded
 
 Values = Mapping[str, bytes]
@@ -63,7 +65,7 @@ class _Place(NamedTuple):
     #: Its key, or the key whose JSON contains it.
     key: str
     is_in_pydantic: bool = False
-    #: The default of the field, and what the environment says about it.
+    #: The default of the field, and what the environment and the other sources of a `BaseSettings` say about it.
     default: Callable[[], object] = lambda: MISSING
     environment: Callable[[], list[Any]] = list
 
@@ -97,6 +99,8 @@ class Document:
         self.undecided: set[str] = set()
         #: Keys that are needed because a default cannot provide their value again.
         self.needed: list[str] = []
+        #: Keys that are not set, and whose value is an argument of the default instance of their model.
+        self.from_defaults: list[str] = []
 
     def read(self, model: Any, values: Values) -> Document:
         """Fill the document from the keys of a mirror, and return it."""
@@ -223,14 +227,22 @@ class Document:
             self.used.add(folder + tag[0])
         default = place.default()
         arguments = self._knowledge.arguments(default, model) if is_model(model) and isinstance(default, model) else {}
-        for field in fields_of(model):
+        fields: Sequence[Field] = fields_of(model)
+        of_sources: Callable[[], dict[str, Any]] = dict
+        if is_settings(model):
+            # Plain values come first, because a source may depend on them, for example to choose its file.
+            fields = sorted(fields, key=lambda field: bool(self._knowledge.spelling(field.annotation).containers))
+            of_sources = cache(
+                lambda: collected(model, {name: each for name, each in document.items() if type(each) is not dict})
+            )
+        for field in fields:
             spelling, first = self._knowledge.spelling(field.annotation), field.names[0]
 
             def field_default(field: Field = field) -> object:
                 return getattr(default, field.attribute) if field.names[0] in arguments else self._knowledge.default(field)
 
             def environment(field: Field = field) -> list[Any]:
-                sources = (each for each in (*place.environment(), *environment_of(model)) if isinstance(each, Mapping))
+                sources = (each for each in (*place.environment(), of_sources()) if isinstance(each, Mapping))
                 return [source[name] for source in sources for name in field.names if name in source]
 
             inner = _Place(folder + first, is_in_pydantic, field_default, environment)
@@ -243,13 +255,17 @@ class Document:
                     document[name] = item
             if any(name in document for name in field.names):
                 continue
-            outer = (each for each in place.environment() if isinstance(each, Mapping))
-            if first in arguments and not any(name in each for each in outer for name in field.names):
+            if first in arguments and not any(
+                name in each for each in place.environment() if isinstance(each, Mapping) for name in field.names
+            ):
                 if arguments[first] is MISSING:
                     self.needed.append(inner.key)
                 else:
                     document[first] = arguments[first]
+                    self.from_defaults.append(inner.key)
             elif field.is_required and len(spelling.kinds) == 1 and is_model(spelling.kinds[0]):
+                if not all(isinstance(each, Mapping) for each in environment()):  # A source has the whole instance.
+                    continue
                 document[first] = self._below(spelling.kinds[0], f"{inner.key}/", {}, inner)  # Its fields may have defaults.
         if pydantic_config(model).get("extra") == "allow":
             starts = tuple(f"{name}/" for name in names)

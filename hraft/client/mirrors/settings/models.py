@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 import re
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import lru_cache
 from types import UnionType
@@ -36,6 +36,11 @@ def is_class(kind: Any, base: Any) -> bool:
 
 def is_pydantic(kind: Any) -> bool:
     return hasattr(kind, "__pydantic_validator__")
+
+
+def is_settings(kind: Any) -> bool:
+    """Return whether this is a `BaseSettings` of pydantic."""
+    return is_class(kind, getattr(sys.modules.get("pydantic_settings"), "BaseSettings", ()))
 
 
 def is_model(kind: Any) -> bool:
@@ -200,14 +205,17 @@ def _construct(kind: Any, given: Any) -> object:
 
 def _validated(model: Any, document: object) -> Any:
     """Convert with pydantic. Values are text, so even a strict model has to convert them."""
+    if is_settings(model) and not model.__pydantic_custom_init__ and isinstance(document, dict):
+        return model(**document)  # In pydantic-settings 2.6.0, validation alone asks no source.
     return model.__pydantic_validator__.validate_python(document, strict=False)
 
 
 # --- defaults ---------------------------------------------------------------------------------------
 
 
-def _is_same(one: object, other: object) -> bool:
-    return bool(one == other) or (one != one and other != other)  # nan
+def is_same(one: object, other: object) -> bool:
+    """Return whether two values are equal, or both are nan."""
+    return bool(one == other) or (one != one and other != other)
 
 
 def arguments_of(instance: Any, model: Any) -> dict[str, object]:
@@ -224,7 +232,7 @@ def arguments_of(instance: Any, model: Any) -> dict[str, object]:
         document = {field.names[0]: getattr(instance, field.attribute) for field in given}
         try:
             made = convert(model, document if is_pydantic(model) else OwnDocument(model, document))
-            return [field for field in fields if not _is_same(getattr(made, field.attribute), getattr(instance, field.attribute))]
+            return [field for field in fields if not is_same(getattr(made, field.attribute), getattr(instance, field.attribute))]
         except Exception:
             return fields
 
@@ -240,11 +248,3 @@ def arguments_of(instance: Any, model: Any) -> dict[str, object]:
         ):
             given, wrong = (fewer, remaining) if field not in remaining else (given, wrong)
     return {field.names[0]: MISSING if field in wrong else getattr(instance, field.attribute) for field in given}
-
-
-def environment_of(model: Any) -> Iterator[Mapping[str, Any]]:
-    """Return the documents that a BaseSettings of pydantic reads from the environment and its .env file."""
-    library = sys.modules.get("pydantic_settings")
-    if library is not None and is_class(model, library.BaseSettings):
-        yield library.EnvSettingsSource(model)()
-        yield library.DotEnvSettingsSource(model)()

@@ -10,7 +10,17 @@ from typing import Any, Generic, NamedTuple, TypeVar
 from hraft.client.drivers.forks import delaying_forks
 from hraft.client.errors import InvalidSettings
 from hraft.client.mirrors.settings.documents import Document, Knowledge, Values
-from hraft.client.mirrors.settings.models import check_supported, convert, fields_of, has_fields, item_annotation, pydantic_config
+from hraft.client.mirrors.settings.models import (
+    MISSING,
+    check_supported,
+    convert,
+    fields_of,
+    has_fields,
+    is_same,
+    item_annotation,
+    pydantic_config,
+)
+from hraft.client.mirrors.settings.paths import Path, field_at, replaced, value_at
 from hraft.client.mirrors.settings.reasons import IS_MISSING, Mismatch, mismatches, without_values
 
 Model = TypeVar("Model")
@@ -84,8 +94,36 @@ class SettingsReader(Generic[Model]):
             {self._prefix + name: doubt for name, doubt in sorted(doubts.items())},
         )
 
+    def differences(self, values: Values, expected: Mapping[Path, object]) -> list[Path]:
+        """Return the places where the model would have another value, or none, if it got `expected` instead of the keys.
+
+        The result includes the fields beside them that the keys leave as a default instance has them.
+        """
+        document, instance, _ = self._convert(values)
+        folders = {path[:length] for path in expected for length in range(len(path))}
+        beside = {path: MISSING for key in document.from_defaults if (path := tuple(key.split("/")))[:-1] in folders}
+        wanted = {**beside, **expected}
+
+        def is_equal(paths: list[Path]) -> bool:
+            content = document.content
+            for path in paths:
+                content = replaced(content, path, wanted[path])
+            try:
+                other = convert(self.model, content)
+                return all(is_same(field_at(instance, path), field_at(other, path)) for path in paths)
+            except Exception:
+                return False
+
+        suspects = [path for path, value in wanted.items() if value_at(document.content, path) != value]
+        return [] if not suspects or is_equal(suspects) else [path for path in suspects if not is_equal([path])]
+
+    def nearest_field(self, name: str) -> str | None:
+        """Return the field of the model of which a name looks like a misspelling."""
+        model: Any = self.model
+        return _most_similar(name, [field.names[0] for field in fields_of(model)], _MISTAKE_RATIO)
+
     def key_for_variable(self, variable: str) -> str:
-        """Return the name of the key for a variable of an .env file: db/host for DB__HOST, as pydantic-settings reads it."""
+        """Return the name of the key for a variable that no source of the model reads: db/host for DB__HOST."""
         start = str(pydantic_config(self.model).get("env_prefix") or "")
         parts = (variable[len(start) :] if variable.lower().startswith(start.lower()) else variable).split("__")
         names, containers = [], self._knowledge.spelling(self.model).containers

@@ -1,0 +1,87 @@
+"""Asks a `BaseSettings` of pydantic for its sources and for what they say. None of the library's rules is repeated here."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from threading import get_ident
+from types import SimpleNamespace
+from typing import Any
+
+from hraft.client.mirrors.settings.models import is_settings
+
+
+class _Collected(Exception):
+    """Ends the constructor of a model before it validates."""
+
+
+def is_source(source: object, *kinds: str) -> bool:
+    """Return whether a source has one of the library's classes. "Env" stands for `EnvSettingsSource`."""
+    return isinstance(source, tuple(getattr(sys.modules["pydantic_settings"], f"{kind}SettingsSource") for kind in kinds))
+
+
+def collected(model: Any, arguments: Mapping[str, object]) -> dict[str, Any]:
+    """Return what `model(**arguments)` collects from all its sources. That is nothing for other models, or if a source fails."""
+    document: dict[str, Any] = {}
+
+    def validate(data: Mapping[str, Any], **_: object) -> None:
+        document.update(data)
+        raise _Collected
+
+    if is_settings(model):
+        instance = object.__new__(model)
+        vars(instance)["__pydantic_validator__"] = SimpleNamespace(validate_python=validate)  # Other threads use the class.
+        with suppress(Exception):  # A source fails again when the real instance is created, which reports it.
+            instance.__init__(**arguments)
+    return document
+
+
+@contextmanager
+def only_sources(models: Iterable[Any], is_kept: Callable[[Any], bool]) -> Iterator[None]:
+    """Let the models use only some of their sources in this thread. This changes their classes, so it is not for mirrors."""
+    thread = get_ident()
+
+    def filtered(original: Callable[..., tuple[Any, ...]]) -> Any:
+        def customise(*arguments: Any, **options: Any) -> tuple[Any, ...]:
+            return tuple(each for each in original(*arguments, **options) if get_ident() != thread or is_kept(each))
+
+        return staticmethod(customise)
+
+    name = "settings_customise_sources"
+    with ExitStack() as cleanups:
+        for model, original in {model: getattr(model, name) for model in models}.items():
+            if name in vars(model):
+                cleanups.callback(setattr, model, name, vars(model)[name])
+            else:
+                cleanups.callback(delattr, model, name)
+            setattr(model, name, filtered(original))
+        yield
+
+
+def sources_of(model: Any) -> list[Any]:
+    """Return the sources as the constructor of the model sets them up. The first one takes precedence."""
+    sources = []
+
+    def note(source: Any) -> bool:
+        sources.append(source)
+        return False
+
+    with only_sources([model], note):
+        collected(model, {})
+    return sources
+
+
+def parsed_variables(source: Any, variables: Mapping[str, str]) -> Any:
+    """Return variables as a source of the environment or of an .env file keeps them. It may leave out empty ones."""
+    module = sys.modules[sys.modules["pydantic_settings"].EnvSettingsSource.__module__]
+    return module.parse_env_vars(variables, source.case_sensitive, source.env_ignore_empty, source.env_parse_none_str)
+
+
+def read_variables(source: Any, variables: Mapping[str, str]) -> dict[str, Any]:
+    """Return what such a source would say if it had only these variables. Raises what the source raises."""
+    own, source.env_vars = source.env_vars, parsed_variables(source, variables)
+    try:
+        return dict(source())
+    finally:
+        source.env_vars = own
