@@ -5,17 +5,22 @@ from __future__ import annotations
 import json
 import os
 import sys
-from collections.abc import Collection, Mapping
-from contextlib import redirect_stdout
+import warnings
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import contextmanager, nullcontext, redirect_stdout
 from functools import reduce
 from importlib import import_module
-from traceback import extract_tb
+from traceback import extract_tb, walk_tb
+from types import ModuleType
 from typing import Any
 
 from hraft.cli.printing import Printing, complain
-from hraft.cli.store.key_files.entries import Warn
+from hraft.cli.store.key_files.entries import Entry, Warn
 from hraft.cli.store.key_files.nested import NonString, String
+from hraft.cli.store.model_variables import Variables, settings_in
+from hraft.client.errors import InvalidSettings
 from hraft.client.mirrors.settings import SettingsReader
+from hraft.client.mirrors.settings.sources import is_source, only_sources, sources_of
 from hraft.errors import printable
 
 
@@ -23,17 +28,31 @@ class WrongKeys(ValueError):
     """Keys do not fit the model. Each of them has been reported."""
 
 
-def load_model(name: str) -> type[Any]:
+@contextmanager
+def _running_program(is_trial: bool = False) -> Iterator[None]:
+    """Keep code of the program from our arguments, and from stdout, which scripts read. A trial shows none of its warnings."""
+    arguments, sys.argv = sys.argv, sys.argv[:1]
+    try:
+        with redirect_stdout(sys.stderr), warnings.catch_warnings(record=True) if is_trial else nullcontext():
+            yield
+    finally:
+        sys.argv = arguments
+
+
+def load_model(name: str, warn: Warn) -> type[Any]:
     """Import a class such as app.settings:Settings, from the current directory first. Raises ValueError."""
     module_name, _, attributes = name.partition(":")
     if not all(module_name.split(".")) or not attributes or "/" in module_name:
         raise ValueError("write it as module:Class, such as app.settings:Settings for the class Settings in app/settings.py")
     sys.path.insert(0, os.getcwd())
     try:
-        with redirect_stdout(sys.stderr):  # Scripts read stdout.
+        with _running_program():
             module = import_module(module_name)
     except (Exception, SystemExit) as error:
-        raise ValueError(f"{module_name} cannot be imported: {_import_failure(error)}") from error
+        if (unfinished := _unfinished_module(error, module_name, attributes.partition(".")[0])) is None:
+            raise ValueError(f"{module_name} cannot be imported: {_import_failure(error)}") from error
+        module = unfinished
+        warn(f"the import of {module_name} has failed after it defined {attributes}, which is used: {_import_failure(error)}")
     try:
         model: object = reduce(getattr, attributes.split("."), module)
     except AttributeError as error:
@@ -41,6 +60,20 @@ def load_model(name: str) -> type[Any]:
     if not isinstance(model, type):
         raise ValueError(f"{attributes} is an instance of {type(model).__name__}; name the class of the settings")
     return model
+
+
+def _unfinished_module(error: BaseException, module_name: str, class_name: str) -> ModuleType | None:
+    """Return a module with the class if the program uses hraft during its import, and so may have failed for a wrong key."""
+    namespaces = [frame.f_globals for frame, _ in walk_tb(error.__traceback__) if frame.f_code.co_name == "<module>"]
+    has_client = any(str(type(each).__module__).startswith("hraft.client.") for names in namespaces for each in names.values())
+    if not has_client and not any(isinstance(each, InvalidSettings) for each in (error, error.__context__)):
+        return None
+    for names in namespaces:  # Python has removed these modules, but annotations are looked up there.
+        if (name := names.get("__name__")) and name not in sys.modules:
+            sys.modules[name] = ModuleType(name)
+            vars(sys.modules[name]).update(names)
+    module = sys.modules.get(module_name)
+    return module if module is not None and class_name in vars(module) else None
 
 
 def _import_failure(error: BaseException) -> str:
@@ -58,34 +91,54 @@ class ModelCheck:
     """Checks keys with the model that has this name. Raises ValueError if there is no such model."""
 
     def __init__(self, name: str, prefix: bytes, printing: Printing, warn: Warn) -> None:
-        model = load_model(name)
+        model = load_model(name, warn)
         try:
             self._reader = SettingsReader(model, _text(prefix))
+            self._settings = [each for _, each in settings_in(model)]
         except Exception as error:  # Annotations are code of the program.
             raise ValueError(str(error)) from error
         self._prefix, self._printing, self._warn = prefix, printing, warn
+        self._variables: Variables | None = None
+        for each in self._settings:
+            each.model_config["cli_parse_args"] = None  # The arguments that the program will get are unknown.
+            with _running_program(is_trial=True):
+                sources = sources_of(each)
+            if sources and not any(is_source(source, "Init") for source in sources):
+                warn(f"{each.__name__} ignores all keys; let its settings_customise_sources return init_settings, too")
 
-    def key_for_variable(self, variable: bytes) -> bytes:
-        """Return the key for a name in an .env file. A name with a slash is a key already."""
-        return variable if b"/" in variable else self._reader.key_for_variable(variable.decode()).encode()
+    def read_variables(self, data: bytes, warn: Warn) -> list[Entry]:
+        """Return the keys for the lines of an .env file, without the prefix. Raises ValueError."""
+        with _running_program(is_trial=True):
+            self._variables = Variables(self._reader, warn)
+            return self._variables.read(data)
 
-    def check(self, of_file: Mapping[bytes, bytes], kept: Mapping[bytes, bytes] = {}, expiring: Collection[bytes] = ()) -> None:
+    def check(
+        self,
+        of_file: Mapping[bytes, bytes],
+        kept: Mapping[bytes, bytes] = {},
+        expiring: Collection[bytes] = (),
+        deleted: Collection[bytes] = (),
+    ) -> None:
         """Report all wrong and unknown keys, and raise WrongKeys if there is one. All keys have their prefix.
 
         `kept` are the keys that only the store has. Those that are `expiring`, such as locks, need not be known to the model.
+        `deleted` are the keys that the import prunes.
         """
         values = {_text(key[len(self._prefix) :]): value for key, value in {**kept, **of_file}.items()}
         strings = {name for name, value in values.items() if isinstance(value, String)}
         non_strings = {name for name, value in values.items() if isinstance(value, NonString)}
-        with redirect_stdout(sys.stderr):
-            findings = self._reader.check({name: bytes(value) for name, value in values.items()}, strings, non_strings)
+        values = {name: bytes(value) for name, value in values.items()}
+        with _running_program():
+            findings = self._reader.check(values, strings, non_strings)
         for key, doubt in findings.doubts.items():
             self._warn(f"{key!r}: {doubt}")
         temporary, stored = set(map(_text, expiring)), set(map(_text, kept))
 
         def origin(keys: Collection[str]) -> str:
             if len(keys) != 1 or not stored.issuperset(keys):
-                return ""
+                names = [key.removeprefix(_text(self._prefix)) for key in keys]
+                line = self._variables.line_of(names[0]) if self._variables and len(names) == 1 else None
+                return f" ({line})" if line else ""
             way = "--prune" if self._prefix.endswith(b"/") else "`hraft del`"
             solution = "expires" if temporary.issuperset(keys) else f"{way} deletes it"
             return f" (it is only in the store, and {solution})"
@@ -101,6 +154,25 @@ class ModelCheck:
         if findings.errors or unknown:
             counts = f"{len(findings.errors)} wrong, {len(unknown)} unknown"
             raise WrongKeys(f"the keys do not fit {self._reader.model.__name__}: {counts}; nothing was written")
+        if self._settings:
+            with _running_program(is_trial=True):
+                self._warn_of_local_values(values, deleted)
+                if self._variables is not None:
+                    self._variables.compare(values)
+
+    def _warn_of_local_values(self, values: Mapping[str, bytes], deleted: Collection[bytes]) -> None:
+        """Warn if the keys are only valid with something that the machines of the program may lack."""
+
+        def errors_with(is_kept: Callable[[Any], bool]) -> dict[tuple[str, ...], InvalidSettings]:
+            with only_sources(self._settings, is_kept):
+                return {error.keys: error for error in self._reader.check(values).errors}
+
+        errors = errors_with(lambda source: is_source(source, "Init", "Env", "Secrets") and not is_source(source, "DotEnv"))
+        for error in errors.values():
+            self._warn(f"a program without the local files of the model, such as its env_file, cannot start: {error}")
+        for keys in errors_with(lambda source: is_source(source, "Init")) if deleted else ():
+            if keys not in errors and any(f"{_text(key)}/".startswith(f"{keys[0]}/") for key in deleted):
+                self._warn(f"{keys[0]!r} is required, and --prune deletes it; each program then needs it from another source")
 
     def _report(self, kind: str, detail: str, **fields: object) -> None:
         complain(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import os
 import re
 from collections.abc import Iterator
 from typing import Final
@@ -66,6 +67,8 @@ def _expanded(value: str, variables: dict[str, str], where: str, warn: Warn) -> 
             raise ValueError(f"{where}: no earlier line sets {found[0]}; set it, or put the value in single quotes")
         if default and variables.get(name) == "":
             warn(f"{where}: {name} is empty, so its default is used, as in a shell; python-dotenv would use the empty text")
+        if name not in variables and os.environ.get(name, default) != default:
+            warn(f"{where}: no earlier line sets {name}, so its default is used; other programs would use the environment")
         text = variables.get(name) or default or ""
         size += len(text)
         if size > limits.REQUEST_BODY_BYTES:

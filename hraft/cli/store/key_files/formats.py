@@ -6,7 +6,8 @@ Files come from editors and spreadsheets, so they can have a byte order mark, UT
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import PurePath
 from typing import Final
@@ -36,25 +37,16 @@ _UNSUPPORTED: Final = {
 
 
 def read_keys(
-    data: bytes, name: str, kind: str | None, warn: Warn, key_for_variable: Callable[[bytes], bytes] | None = None
+    data: bytes, name: str, kind: str | None, warn: Warn, read_variables: Callable[[bytes, Warn], Iterable[Entry]] | None = None
 ) -> dict[bytes, bytes]:
     """Return the keys of a file with their values. Raises ValueError.
 
-    `kind` is its format, by default that of its name. `key_for_variable` translates the names of an .env file.
+    `kind` is its format, by default that of its name. `read_variables` replaces the reader of .env files.
     """
     kind = kind or _format_of(name)
-    try:
-        text = in_utf8(data).decode()
-    except ValueError as error:
-        raise ValueError("it is not text in UTF-8; save it as that, and a spreadsheet as CSV in UTF-8") from error
-    if kind not in ("env", "toml") and not text.strip():
-        raise ValueError("it is empty; check the command that has written it")
-    if kind is None and not re.match(r"\s*(\{|\[\s*[{\]])", text):
-        raise ValueError(f"its name does not show the format; pass --format with one of {', '.join(READERS)}")
     found: dict[bytes, tuple[bytes, str]] = {}
     try:
-        for written, value, where in READERS[kind or "json"](text, warn):
-            key = key_for_variable(written) if key_for_variable and kind == "env" else written
+        for key, value, where in read_variables(data, warn) if read_variables and kind == "env" else _entries(data, kind, warn):
             first_value, first_where = found.setdefault(key, (value, where))
             if first_value != value and where:
                 raise ValueError(f"{where}: the key {quoted(key)} has another value in {first_where}")
@@ -63,6 +55,25 @@ def read_keys(
     except RecursionError as error:
         raise ValueError("it is nested too deeply") from error
     return {key: value for key, (value, _) in found.items()}
+
+
+def _entries(data: bytes, kind: str | None, warn: Warn) -> Iterable[Entry]:
+    text = text_of_file(data)
+    if kind not in ("env", "toml") and not text.strip():
+        raise ValueError("it is empty; check the command that has written it")
+    if kind is None and not re.match(r"\s*(\{|\[\s*[{\]])", text):
+        raise ValueError(f"its name does not show the format; pass --format with one of {', '.join(READERS)}")
+    return READERS[kind or "json"](text, warn)
+
+
+def text_of_file(data: bytes, encoding: str | None = None) -> str:
+    """Decode a file. `encoding` is for one that is not in UTF-8 or UTF-16. Raises ValueError."""
+    with suppress(ValueError):
+        return in_utf8(data).decode()
+    if encoding is not None:
+        with suppress(ValueError, LookupError):
+            return data.decode(encoding)
+    raise ValueError("it is not text in UTF-8; save it as that, and a spreadsheet as CSV in UTF-8")
 
 
 def _format_of(name: str) -> str | None:

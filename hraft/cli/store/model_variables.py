@@ -1,0 +1,265 @@
+"""Turns the lines of an .env file into the keys of a model. For a `BaseSettings`, its own sources say what each line means."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from enum import Enum
+from typing import Any, NamedTuple
+
+import msgspec
+
+from hraft.cli.store.key_files.entries import Entry, Incomplete, Warn, quoted
+from hraft.cli.store.key_files.env import read_env
+from hraft.cli.store.key_files.formats import text_of_file
+from hraft.cli.store.key_files.nested import NonString
+from hraft.client.mirrors.settings import SettingsReader
+from hraft.client.mirrors.settings.models import MISSING, alternatives, fields_of, is_model, is_settings, pydantic_config
+from hraft.client.mirrors.settings.paths import Path, value_at
+from hraft.client.mirrors.settings.sources import (
+    collected,
+    is_source,
+    only_sources,
+    parsed_variables,
+    read_variables,
+    sources_of,
+)
+from hraft.client.mirrors.settings.spellings import decoded
+
+
+class _Line(NamedTuple):
+    name: str
+    text: str
+    where: str
+
+    def __str__(self) -> str:
+        return f"{self.where}: {quoted(self.name)}"
+
+
+def settings_in(model: Any, path: Path = (), outer: tuple[Any, ...] = ()) -> Iterator[tuple[Path, Any]]:
+    """Return each `BaseSettings` that an instance of a model is or always contains, outer ones first."""
+    if is_settings(model):
+        yield path, model
+    for field in fields_of(model):
+        kinds = [kind for kind in alternatives(field.annotation) if is_model(kind)]
+        if len(kinds) == 1 and kinds[0] not in outer and field.default is not None:
+            yield from settings_in(kinds[0], (*path, field.names[0]), (*outer, model))
+
+
+class _Settings:
+    """A `BaseSettings` at its place in the model, with the sources that would get the lines of a file."""
+
+    def __init__(self, path: Path, model: Any) -> None:
+        self.path, self.model = path, model
+        self._names = {name: field.names[0] for field in fields_of(model) for name in field.names}
+        #: The tables that a source has returned under another name than their usual one.
+        self.renamed: set[Path] = set()
+        self._sources = sources_of(model)
+        self._of_environment = [each for each in self._sources if is_source(each, "Env") and not is_source(each, "DotEnv")]
+        # Compose and systemd pass a file as the environment.
+        self.readers = [each for each in self._sources if is_source(each, "DotEnv")] or self._of_environment
+
+    def option(self, name: str) -> Any:
+        return getattr(self.readers[0], name, None)
+
+    def read(self, variables: Mapping[str, str]) -> dict[str, Any] | None:
+        """Return what the model collects from these variables, or None if it cannot read them."""
+        for sources in filter(None, (self.readers, self._of_environment)):
+            with suppress(Exception):  # Sources can be code of the program.
+                documents = [self._with_usual_names(read_variables(each, variables)) for each in reversed(sources)]
+                return {name: value for document in documents for name, value in document.items()}
+        return None
+
+    def takes(self, name: str) -> bool:
+        return name in self._names or (not self.path and pydantic_config(self.model).get("extra") == "allow")
+
+    def mistakes_for_field(self, name: str) -> bool:
+        """Return whether an extra value of a file would fill a field if it were a key, because arguments may have any case."""
+        if name in self._names or name.lower() not in map(str.lower, self._names):
+            return False
+        with only_sources([self.model], lambda source: is_source(source, "Init")):
+            return name not in collected(self.model, {name: ""})
+
+    def rivals(self) -> Iterator[tuple[str, dict[str, Any]]]:
+        """Return the names and documents of the sources that rank between the file and the keys."""
+        ranks = [rank for rank, each in enumerate(self._sources) if each is self.readers[0] or is_source(each, "Init")]
+        for source in self._sources[ranks[0] + 1 : ranks[-1]]:
+            with suppress(Exception):
+                name = "the environment" if source in self._of_environment else type(source).__name__
+                yield name, self.placed(self._with_usual_names(source()))
+
+    def placed(self, document: dict[str, Any]) -> dict[str, Any]:
+        """Return a document of these settings as one of the whole model."""
+        for name in reversed(self.path):
+            document = {name: document}
+        return document
+
+    def _with_usual_names(self, document: Mapping[str, Any]) -> dict[str, Any]:
+        for name, value in document.items():
+            if isinstance(value, dict) and self._names.get(name, name) != name:
+                self.renamed.add((*self.path, self._names[name]))
+        usual = {name: value for name, value in document.items() if self._names.get(name) == name}
+        return {self._names.get(name, name): value for name, value in document.items()} | usual
+
+
+class Variables:
+    """Reads one .env file for a model, and warns of each line that the model would treat differently."""
+
+    def __init__(self, reader: SettingsReader[Any], warn: Warn) -> None:
+        self._reader, self._warn = reader, warn
+        self._all = [each for found in settings_in(reader.model) if (each := _Settings(*found)).readers]
+        self._top = next((each for each in self._all if not each.path), None)
+        self._entries: list[Entry] = []
+        #: The line of each key, and the lines that a source has read.
+        self._lines: dict[str, _Line] = {}
+        self._taken: set[_Line] = set()
+        self._placeholders: dict[str, _Line] = {}
+        #: What the sources say at the places of the keys.
+        self._expected: dict[Path, object] = {}
+
+    def read(self, data: bytes) -> list[Entry]:
+        """Return the keys of the file. Raises ValueError."""
+        encoding = self._top.option("env_file_encoding") if self._top else None
+        text = text_of_file(data, encoding)
+        lines = [_Line(name.decode(), value.decode(), where) for name, value, where in read_env(text, self._warn)]
+        if encoding and data.decode(encoding, "replace").lstrip("\ufeff") != text:
+            for line in lines:
+                if not line.text.isascii():
+                    self._warn(f"{line} is read as Unicode, although the env_file_encoding of the model is {encoding!r}")
+        outer: list[dict[str, Any]] = []
+        for settings in self._all:
+            outer.append(self._read_with(settings, lines, outer))
+        for line in lines:
+            if line not in self._taken:
+                self._read_without_source(line)
+        if lines and not self._entries:
+            self._warn(Incomplete("the model reads none of its lines"))
+        if self._all:
+            self._warn_of_environment()
+        return self._entries
+
+    def line_of(self, key: str) -> str | None:
+        """Return the place of the line that has set a key without its prefix, or the JSON that contains it."""
+        while key and key not in self._lines:
+            key = key.rpartition("/")[0]
+        return self._lines[key].where if key in self._lines else None
+
+    def compare(self, values: Mapping[str, bytes]) -> None:
+        """Warn where a mirror of these valid keys would have another value than the model reads from the file."""
+        for key, line in self._placeholders.items():
+            if values.get(key) == b"":
+                self._warn(f"{line} is ignored, but the empty key {quoted(key)} hides the environment; --prune deletes it")
+        for path in self._reader.differences(values, self._expected) if self._expected else ():
+            key = "/".join(path)
+            if path in self._expected:
+                self._warn(f"{self._lines[key]} is read by the rules for keys; pydantic alone reads another value, or refuses it")
+            else:
+                line = next(self._lines["/".join(each)] for each in self._expected if each[: len(path) - 1] == path[:-1])
+                self._warn(f"{line} leaves {quoted(key)} as the default instance has it; pydantic alone would reset it")
+
+    def _read_with(self, settings: _Settings, lines: list[_Line], outer: list[dict[str, Any]]) -> dict[str, Any]:
+        """Add the keys that a `BaseSettings` reads, and return its document. The `outer` documents take precedence."""
+        constant = settings.read({}) or {}
+        readings = [(line, found) for line in lines if (found := settings.read({line.name: line.text})) is not None]
+        whole = settings.placed(settings.read({line.name: line.text for line, _ in readings}) or {})
+        places: dict[Path, list[tuple[_Line, object]]] = {}
+        for line, document in readings:
+            for name, value in document.items():
+                if settings.takes(name) and settings.mistakes_for_field(name):
+                    self._warn(f"{line} does not set the extra value {quoted(name)}, because that key would fill a field")
+                    self._taken.add(line)
+                elif settings.takes(name) and constant.get(name, MISSING) != value:
+                    inner = _only_path(value)
+                    inner = inner[: max(0, len(inner) - len(_only_path(decoded(line.text.strip()))))]  # JSON stays in one key.
+                    places.setdefault((*settings.path, name, *inner), []).append((line, value_at(value, inner)))
+        file, top_file = settings.option("env_file"), self._top and self._top.option("env_file")
+        is_its_file = not settings.path or (file and (not top_file or str(top_file) == str(file)))
+        for path, found_there in places.items():
+            key, expected = "/".join(path), value_at(whole, path)
+            winner = next((line for line, value in found_there if value == expected), found_there[-1][0])
+            for line, value in found_there:
+                if line.name.lower() != winner.name.lower() or any(value_at(each, path) is not MISSING for each in outer):
+                    if self._lines.get(key) != line:
+                        self._warn(f"{line} does not set {quoted(key)}, because the model prefers another line")
+                elif not is_its_file and line in self._taken:
+                    self._warn(f"{line} does not set {quoted(key)}, because that model has another env_file, or none")
+                else:
+                    if not is_its_file:
+                        self._warn(f"{line} sets {quoted(key)}, as it would as a variable of the environment")
+                    if path[: len(settings.path) + 1] in settings.renamed:
+                        self._warn(f"{line} sets {quoted(key)}; pydantic alone merges it with other sources only under that name")
+                    self._add(key, _stored(value, line.text), line)
+                    self._expected[path] = expected
+                self._taken.add(line)
+        return whole
+
+    def _read_without_source(self, line: _Line) -> None:
+        """Add or skip a line that fills no field in pydantic-settings. PAGE_SIZE and DB__HOST have a meaning for all models."""
+        key = line.name if "/" in line.name else self._reader.key_for_variable(line.name)
+        is_field = any(key.partition("/")[0] in field.names for field in fields_of(self._reader.model))
+        if any(self._is_placeholder(each, line) for each in self._all if each is self._top or not is_field):
+            self._placeholders[key] = line
+            return
+        if self._top is None:
+            self._add(key, line.text.encode(), line)
+            return
+        start, found = self._top.option("env_prefix"), self._top.read({line.name: line.text})
+        is_strict = pydantic_config(self._reader.model).get("extra") == "forbid"
+        # A file can be shared with other programs, unless the model forbids that and no line has its prefix.
+        is_own = "/" in line.name or line.name.lower().startswith(start.lower()) or (is_strict and not self._taken)
+        if is_field and (is_own or found is None) and self._lines.get(key) not in self._taken:
+            self._warn(f"{line} sets {quoted(key)}, although pydantic alone would ignore or refuse this line")
+            self._add(key, line.text.encode(), line)
+        elif found is None:
+            raise ValueError(f"{line} has a value that the model cannot read; write a list or an object as JSON")
+        elif is_strict and found and not is_field:
+            self._add(key, line.text.encode(), line)  # The check reports all unknown keys together.
+        else:
+            nearest = self._reader.nearest_field(key) if is_own and not is_field else None
+            hint = f"; did you mean the field {nearest!r}?" if nearest else "" if is_own else f"; its env_prefix is {start!r}"
+            self._warn(f"{line} is left out, because the model does not read it{hint}")
+
+    @staticmethod
+    def _is_placeholder(settings: _Settings, line: _Line) -> bool:
+        return not parsed_variables(settings.readers[0], {line.name: line.text})
+
+    def _add(self, key: str, value: bytes, line: _Line) -> None:
+        self._lines[key] = line
+        self._entries.append((key.encode(), value, line.where))
+
+    def _warn_of_environment(self) -> None:
+        """The environment takes precedence over a file, but not over keys."""
+        rivals = [rival for settings in self._all for rival in settings.rivals()]
+        for key, line in self._lines.items():
+            path = tuple(key.split("/"))
+            if not line.text:
+                self._warn(
+                    f"{line} is empty, and its key hides the environment of the program; if it is a placeholder, remove it"
+                )
+            if "${" in line.text:
+                self._warn(f"{line} keeps ${{...}} as text; pydantic alone would replace it even in single quotes")
+            for name, document in rivals:
+                if line.text and value_at(document, path) not in (MISSING, self._expected.get(path)):
+                    self._warn(f"{line} has another value in {name}, and a key has another precedence than a line of a file")
+
+
+def _only_path(document: object) -> Path:
+    """Return the names that lead into a document as long as there is no choice."""
+    names = []
+    while isinstance(document, dict) and len(document) == 1 and isinstance(name := next(iter(document)), str):
+        names.append(name)
+        document = document[name]
+    return tuple(names)
+
+
+def _stored(value: object, text: str) -> bytes:
+    """Return the value of a key for what a source has made of a text. The text stays if it says the same."""
+    value = value.value if isinstance(value, Enum) else value
+    if value is None:
+        return NonString(b"null")
+    if isinstance(value, str):
+        return value.encode()
+    if isinstance(value, int | float | list | tuple | set | dict) and value != decoded(text.strip()) and str(value) != text:
+        with suppress(TypeError):
+            return msgspec.json.encode(value, order="deterministic" if isinstance(value, set) else None)
+    return text.encode()

@@ -1,0 +1,19 @@
+"""Many more of the examples in tests/long/test_model_variables.py."""
+
+from importlib.util import find_spec
+from random import Random
+
+import pytest
+
+from tests.support.requirements import require
+
+require("pydantic_settings", find_spec("pydantic_settings"), 'pip install -e ".[integration]"')
+
+from tests.support.drawn_variables import judge  # noqa: E402
+
+
+@pytest.mark.timeout(1500)
+def test_a_file_gives_the_same_instance_or_a_message_with_the_line(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for seed in range(10_000):
+        judge(Random(seed))

@@ -1,0 +1,195 @@
+"""Draws a `BaseSettings` and an .env file. pydantic-settings judges what `hraft import --model` makes of them."""
+
+import enum
+import io
+import os
+import re
+import sys
+import warnings
+from contextlib import redirect_stderr
+from datetime import timedelta
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Annotated, Any
+from unittest.mock import patch
+
+import pydantic_settings as library
+from pydantic import AliasChoices, BaseModel, BeforeValidator, Field, SecretStr, create_model
+
+from hraft.cli.store.key_files.formats import read_keys
+from hraft.cli.store.model_check import ModelCheck
+from hraft.client.mirrors.settings import SettingsReader
+
+#: The values of the options that are more than on or off. A new option of the library needs a row, unless it is a switch.
+VALUES = {
+    "env_prefix": ["SHOP_", "shop_", "P"],
+    "env_prefix_target": ["variable", "alias", "all"],
+    "env_file": ["prod.env", "absent.env"],
+    "env_nested_delimiter": ["__", "__", "_", "."],
+    "env_nested_max_split": [1, 2],
+    "env_parse_none_str": ["None", "null", ""],
+    "dotenv_filtering": ["match_prefix", "only_existing"],
+    "secrets_dir": ["secrets"],
+    "secrets_dir_missing": ["ok"],
+    "secrets_dir_max_size": [1000],
+    "secrets_prefix": ["s_"],
+    "secrets_nested_delimiter": ["__"],
+    "json_file": ["local.json"],
+    "toml_file": ["local.toml"],
+    "yaml_file": ["absent.yaml"],
+    "yaml_config_section": ["app"],
+    "cli_flag_prefix_char": ["+"],
+    "cli_shortcuts": [{}],
+    **{name: ["shop"] for name in ("cli_prog_name", "cli_prefix", "cli_parse_none_str")},
+    **{f"{name}_file_encoding": ["utf-8", "latin-1"] for name in ("env", "json", "yaml")},
+    **{name: [0, 1] for name in ("env_file_depth", "pyproject_toml_depth")},
+    **{name: [()] for name in ("toml_table_header", "pyproject_toml_table_header")},
+    "extra": ["ignore", "ignore", "allow", "forbid"],
+    "alias_generator": [str.upper],
+    "str_max_length": [20],
+    "str_min_length": [1],
+    "title": ["Shop"],
+    "regex_engine": ["python-re"],
+    "revalidate_instances": ["always"],
+    "json_schema_mode_override": ["validation"],
+    "ser_json_inf_nan": ["strings"],
+    "ser_json_timedelta": ["float"],
+    **{name: ["milliseconds"] for name in ("ser_json_temporal", "val_temporal_unit")},
+    **{name: ["base64"] for name in ("ser_json_bytes", "val_json_bytes")},
+    **{name: [()] for name in ("ignored_types", "protected_namespaces")},
+    **{name: [{}] for name in ("json_encoders", "json_schema_extra", "plugin_settings")},
+    **{name: [None] for name in ("field_title_generator", "model_title_generator", "schema_generator")},
+}
+OPTIONS = {
+    name: VALUES[name] if name in VALUES or "bool" not in str(kind) else [True, True, False]
+    for name, kind in sorted(library.SettingsConfigDict.__annotations__.items())
+}
+
+
+class Level(enum.Enum):
+    LOW = "l"
+    HIGH = "h"
+
+
+class Db(BaseModel):
+    host: str | None = "localhost"
+    pool_size: int = 1
+    level: Level = Level.LOW
+
+
+class Commas(library.DotEnvSettingsSource):
+    def prepare_field_value(self, field_name, field, value, value_is_complex):
+        if field_name == "hosts" and value:
+            return value.split(",")
+        return super().prepare_field_value(field_name, field, value, value_is_complex)
+
+
+class Cache(library.BaseSettings, env_prefix="CACHE_", env_file="prod.env", extra="ignore", env_ignore_empty=True):
+    size: int = 1
+
+
+def _split(value):
+    return value.split(",") if isinstance(value, str) else value
+
+
+TEXTS = ["a", "B c", " a ", "5", "é", "[1]", "${OTHER}"]
+DB = {"host": TEXTS, "pool_size": ["4"], "level": ["h", "HIGH"], "": ['{"host": "j"}', '{"HOST": "j", "pool_size": 3}', "{}"]}
+#: For each field, its annotation, its default, and the values of its variables by the end of their names.
+FIELDS = {
+    "SECRET_KEY": (SecretStr, SecretStr("default"), {"": TEXTS}),
+    "name": (str, "default", {"": TEXTS}),
+    "proxy": (str | None, "default", {"": TEXTS}),
+    "port": (int, 80, {"": ["81", "010", "1_0"]}),
+    "limit": (float | None, 1.0, {"": ["1.10", "inf"]}),
+    "debug": (bool, False, {"": ["1", "True", "off"]}),
+    "pause": (timedelta, timedelta(0), {"": ["PT1M", "90s", "01:30:00"]}),
+    "level": (Level, Level.LOW, {"": ["h", "HIGH"]}),
+    "hosts": (list[str], [], {"": ['["a", "b"]', "a,b"]}),
+    "origins": (Annotated[list[str] | str, BeforeValidator(_split)], [], {"": ['["a"]', "a,b", '"a"']}),
+    "headers": (dict[str, str], {}, {"X_Team": TEXTS, "b": TEXTS, "": ['{"X": "a"}']}),
+    "anything": (dict[str, Any], {}, {"a": TEXTS, "": ['{"a": {"b": 1}}']}),
+    "url": (str, Field("default", validation_alias=AliasChoices("dsn", "Link")), {"": TEXTS}),
+    "db": (Db, Db(), DB),
+    "replica": (Db | None, Db(host="replica", pool_size=9), DB),
+    "cache": (Cache, Field(default_factory=Cache), {"size": ["2", "3"]}),
+}
+FILES = {"secrets/replica": '{"host": "secret"}', "local.json": '{"replica": {"host": "j"}}', "local.toml": 'replica.host = "t"'}
+
+
+def _model(options, names, order):
+    class Base(library.BaseSettings):
+        model_config = options
+
+        @classmethod
+        def settings_customise_sources(cls, settings_cls, init_settings, env_settings, dotenv_settings, file_secret_settings):
+            file = Commas(cls, env_file=dotenv_settings.env_file) if order == "commas" else dotenv_settings
+            first = (env_settings, init_settings) if order == "environment" else (init_settings, env_settings)
+            others = (library.JsonConfigSettingsSource(cls), library.TomlConfigSettingsSource(cls)) if "replica" in names else ()
+            return *first, file, file_secret_settings, *others
+
+    return create_model("Settings", __base__=Base, **{name: FIELDS[name][:2] for name in names})
+
+
+def _variable(random, options, field):
+    end, texts = random.choice(list(FIELDS[field][2].items()))
+    start = options.get("env_prefix", "") if random.random() < 0.8 else ""
+    delimiter = options.get("env_nested_delimiter", "__") if random.random() < 0.8 else "_"
+    name = start + (random.choice(["url", "dsn", "Link"]) if field == "url" else field) + (end and delimiter + end)
+    return random.choice([name, name.upper()]), random.choice(texts if random.random() < 0.8 else ["", "", "None", "null"])
+
+
+def judge(random):
+    """Try one example in the current directory, and return its outcome. Each field that differs needs a message with its line."""
+    while (outcome := _tried(random)) is None:
+        pass
+    return outcome
+
+
+def _tried(random):
+    """Return None for an example that pydantic refuses."""
+    often = ("env_", "extra", "case_")
+    options = {
+        name: random.choice(each) for name, each in OPTIONS.items() if random.random() < (0.5 if name.startswith(often) else 0.1)
+    }
+    names, order = random.sample(list(FIELDS), 3), random.choice(["usual", "usual", "commas", "environment"])
+    fields = random.choices(names, k=random.randint(1, 4)) + random.choices(list(FIELDS), k=random.random() < 0.2)
+    lines = {name: (field, text) for field in fields for name, text in [_variable(random, options, field)]}
+    environment = dict(_variable(random, options, field) for field in names if random.random() < 0.15)
+    text = "".join(f"{name}='{text}'\n" for name, (_, text) in lines.items())
+    data = text.encode(random.choice(["utf-8", options.get("env_file_encoding", "utf-8")]))
+    Path("secrets").mkdir(exist_ok=True)
+    for name, content in FILES.items():
+        Path(name).write_text(content)
+    Path("prod.env").write_bytes(data)
+    with patch.object(os, "environ", environment), patch.object(sys, "argv", ["app"]), warnings.catch_warnings(record=True):
+        try:
+            model = _model(options, names, order)
+            expected = dict(model(_env_file="prod.env"))
+        except Exception:
+            return None
+        keys, messages = _imported(model, data)
+        Path("prod.env").unlink()
+        found = None if keys is None else SettingsReader(model, "").read(keys, [])
+    example = f"{options} {names} {order} {environment}\n{text}{keys}\n{expected}\n{found!r}\n{messages}"
+    named = {field for number, (field, _) in enumerate(lines.values(), 1) if re.search(rf"line {number}\b", messages)}
+    if keys is None:
+        assert named, example
+        return "refused with the line"
+    assert isinstance(found, model), example
+    found = dict(found)
+    different = {name for name in {*expected, *found} if expected.get(name, ...) != found.get(name, ...)}
+    assert all(name in named if name in names else named for name in different), example
+    return "different, with the line" if different else "equal, with a warning" if messages else "equal"
+
+
+def _imported(model, data):
+    """Return the keys, or None after a refusal, and all messages."""
+    messages = []
+    with redirect_stderr(io.StringIO()) as errors, patch("hraft.cli.store.model_check.load_model", return_value=model):
+        try:
+            check = ModelCheck("app:Settings", b"", SimpleNamespace(is_json=False), messages.append)
+            keys = read_keys(data, "prod.env", None, messages.append, check.read_variables)
+            check.check(keys)
+        except ValueError as error:
+            return None, f"{errors.getvalue()} {error} {messages}"
+    return {key.decode(): bytes(value) for key, value in keys.items()}, "\n".join(messages)
