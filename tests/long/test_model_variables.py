@@ -59,7 +59,8 @@ def mirrored(node, model):
 
 
 def test_a_file_gives_the_same_instance_or_a_message_with_the_line():
-    outcomes = Counter(judge(Random(seed)) for seed in range(300))
+    rare = (1528, 3073, 4768)  # These set a field with an alias by its name.
+    outcomes = Counter(judge(Random(seed)) for seed in (*range(300), *rare))
     assert outcomes["equal"] == max(outcomes.values())
 
 

@@ -52,7 +52,7 @@ class _Settings:
     def __init__(self, path: Path, model: Any) -> None:
         self.path, self.model = path, model
         self._names = {name: field.names[0] for field in fields_of(model) for name in field.names}
-        #: The tables that a source has returned under another name than their usual one.
+        #: The fields that a source has returned under an unusual name, if other sources can add to their keys or override them.
         self.renamed: set[Path] = set()
         self._sources = sources_of(model)
         self._of_environment = [each for each in self._sources if is_source(each, "Env") and not is_source(each, "DotEnv")]
@@ -96,7 +96,7 @@ class _Settings:
 
     def _with_usual_names(self, document: Mapping[str, Any]) -> dict[str, Any]:
         for name, value in document.items():
-            if isinstance(value, dict) and self._names.get(name, name) != name:
+            if self._names.get(name, name) != name and (isinstance(value, dict) or not is_source(self._sources[0], "Init")):
                 self.renamed.add((*self.path, self._names[name]))
         usual = {name: value for name, value in document.items() if self._names.get(name) == name}
         return {self._names.get(name, name): value for name, value in document.items()} | usual

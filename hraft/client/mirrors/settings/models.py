@@ -120,7 +120,7 @@ def _pydantic_field(model: Any, name: str, info: Any) -> Field:
     if not all(isinstance(alias, str) for alias in aliases):
         raise TypeError(f"the field {name} has an AliasPath, which a mirror cannot fill; use a nested model")
     config = pydantic_config(model)
-    by_name = [name] if config.get("populate_by_name") or config.get("validate_by_name") else []
+    by_name = [name] if config.get("validate_by_name", config.get("populate_by_name")) else []
     names = tuple(dict.fromkeys((*(aliases if config.get("validate_by_alias", True) else ()), *by_name))) or (name,)
     is_text = any(type(each).__name__ == "Json" for each in info.metadata)  # pydantic wants to parse it.
     default = MISSING if info.is_required() or info.default_factory else info.default
