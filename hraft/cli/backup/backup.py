@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import json
-import os
 import shutil
 import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
-from io import BufferedReader
-from typing import Any, cast
+from typing import Any
 
 import click
 
+from hraft.cli.backup.backup_reading import is_stream, seekable
 from hraft.cli.backup.data_directory import has_store, held, read_store
 from hraft.cli.backup.recovery import planned_recovery
 from hraft.cli.backup.recovery import restore as restored_from
@@ -21,10 +20,10 @@ from hraft.cli.printing import complain, output
 from hraft.cli.session import Session, is_without_leader, offline, pass_session
 from hraft.client.client import Client
 from hraft.client.errors import Unavailable
-from hraft.errors import BadAddress, FormatUnknown, LogCorrupted
+from hraft.errors import BadAddress
 from hraft.net.addresses import parse_advertised
 from hraft.raft.types import Snapshot
-from hraft.storage.backup import BackupFile, copy_original, is_original
+from hraft.storage.backup import BackupFile
 from hraft.storage.files import LocalFileSystem
 
 
@@ -33,30 +32,6 @@ def _address(context: click.Context, parameter: click.Parameter, value: str | No
         return None if value is None else str(parse_advertised(value))
     except BadAddress as error:
         raise click.BadParameter(str(error)) from error
-
-
-def _is_stream(file: str) -> bool:
-    """Whether this is `-`, a pipe or a device, and not a regular or missing file."""
-    return file == "-" or file.startswith("/dev/") or (os.path.exists(file) and not os.path.isfile(file))
-
-
-@contextmanager
-def _seekable(file: str, directory: str) -> Iterator[str]:
-    """Yield the name of a backup that can be read twice. A stream or a changed file is copied, preferably next to `directory`."""
-    if not _is_stream(file) and is_original(file):
-        yield file
-        return
-    name = "stdin" if file == "-" else file
-    beside = os.path.dirname(os.path.abspath(os.path.expanduser(directory)))
-    # If the directory is the root of a volume, its parent is usually not writable.
-    with tempfile.NamedTemporaryFile(dir=beside if os.access(beside, os.W_OK) else None, prefix=".hraft-restore-") as copy:
-        with nullcontext(cast(BufferedReader, sys.stdin.buffer)) if file == "-" else open(file, "rb") as stream:
-            copy_original(stream, copy, name)
-        copy.flush()
-        try:
-            yield copy.name
-        except (LogCorrupted, FormatUnknown) as error:
-            raise type(error)(str(error).replace(copy.name, name)) from error
 
 
 @click.command()
@@ -73,7 +48,7 @@ def backup(session: Session, file: str) -> None:
         snapshot, size_bytes = _back_up(session, path)
     told: dict[str, Any] = {"file": file, "index": snapshot.index, "term": snapshot.term, "bytes": size_bytes}
     words = f"{file}: {size_bytes} bytes, all entries up to {snapshot.index}"
-    if _is_stream(file):
+    if is_stream(file):
         # Stdout may have the backup itself.
         complain(json.dumps(told) if session.printing.is_json else words)
     elif session.printing.is_json:
@@ -85,7 +60,7 @@ def backup(session: Session, file: str) -> None:
 @contextmanager
 def _regular_file(file: str) -> Iterator[str]:
     """Yield the name of a file to write to. If `file` is a stream, copy a temporary file to it at the end."""
-    if not _is_stream(file):
+    if not is_stream(file):
         yield file
         return
     with tempfile.TemporaryDirectory(prefix="hraft-backup-") as directory:
@@ -143,7 +118,7 @@ def restore(session: Session, file: str, directory: str, node_id: str | None, ra
     With -, the backup is read from stdin. Start this node, and join the others with empty directories. Leases restart with
     their full lifetime, and client sessions are removed.
     """
-    with _seekable(file, directory) as path:
+    with seekable(file, directory) as path:
         made = restored_from(path, directory, node_id or raddr, raddr, not no_users)
     told: dict[str, Any] = {
         "cluster_id": made.cluster_id,

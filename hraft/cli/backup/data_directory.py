@@ -268,10 +268,17 @@ def _path_of(contents: Contents, snapshot: Snapshot) -> str:
 
 def read_store(path: str) -> tuple[Layout, KeyValueStore]:
     """Read the store from a snapshot or a backup. Raises LogCorrupted."""
+    with store_lines(path) as (layout, lines):
+        return layout, KeyValueStore().restored(lines)
+
+
+@contextmanager
+def store_lines(path: str) -> Iterator[tuple[Layout, Iterator[bytes]]]:
+    """Verify a snapshot or a backup, and yield its lines to a block that decodes them as a store. Raises LogCorrupted."""
     with _opened(path) as (file, layout):
         verify(file.read, layout, path)
         try:
-            return layout, KeyValueStore().restored(read_lines(file.read, layout, path))
+            yield layout, read_lines(file.read, layout, path)
         except LogCorrupted as error:
             if not has_store(path):
                 problem = "has no key-value store, but the state of an application, which this command cannot read"
