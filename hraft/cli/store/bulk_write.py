@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Final
+from typing import Final, TypeAlias
 
 import msgspec
 
@@ -27,6 +27,9 @@ _KEYS_COUNT: Final = limits.TRANSACTION_OPERATIONS_COUNT // 2
 _BATCH_BYTES: Final = 120 * 1024
 #: Keys in one deletion. The rest of the limit is for keys that other clients add to the part at the same time.
 _PART_KEYS_COUNT: Final = limits.DELETE_KEYS_COUNT // 5
+
+#: Called with the revision of each request that has changed a key.
+OnChange: TypeAlias = Callable[[int], None]
 
 
 class PartlyWritten(OutcomeUnknown):
@@ -86,7 +89,7 @@ def check_sizes(puts: Sequence[Put]) -> None:
             )
 
 
-async def write_keys(session: Session, client: Client, puts: Sequence[Put], warn: Warn) -> int:
+async def write_keys(session: Session, client: Client, puts: Sequence[Put], warn: Warn, on_change: OnChange) -> int:
     """Set the keys that do not have their value and lease yet, at one revision if they fit into one, and return their number.
 
     Each key must occur once, and pass `check_sizes`. Raises PartlyWritten if a key may have changed before an error, and
@@ -99,10 +102,10 @@ async def write_keys(session: Session, client: Client, puts: Sequence[Put], warn
             tally.add(len(puts) - len(remaining), has_changed=False)
             if remaining and fits_into_transaction(remaining):
                 tally.pending_count = len(remaining)
-                await client.txn(then=remaining)
+                on_change((await client.txn(then=remaining)).revision)
                 return len(remaining)
             puts = remaining
-        changed_count, _ = await write_in_parts(session, client, puts, (), tally, warn)
+        changed_count, _ = await write_in_parts(session, client, puts, (), tally, warn, on_change)
     return changed_count
 
 
@@ -112,7 +115,7 @@ async def _without_first_unchanged(session: Session, client: Client, puts: Seque
     compared_count = 0
     with progress(session.printing, "comparing", len(puts)) as advance:
         for batch in batches(puts):
-            found = await _compare(client, batch, is_written=False)
+            found = await _compare(client, batch)
             changed += [put for change, put in zip(found, batch, strict=True) if change is not None]
             compared_count += len(batch)
             advance(len(batch))
@@ -129,7 +132,13 @@ def fits_into_transaction(operations: Sequence[Put | Delete], guards: Sequence[C
 
 
 async def write_in_parts(
-    session: Session, client: Client, puts: Sequence[Put], deletions: Sequence[bytes], tally: Tally, warn: Warn
+    session: Session,
+    client: Client,
+    puts: Sequence[Put],
+    deletions: Sequence[bytes],
+    tally: Tally,
+    warn: Warn,
+    on_change: OnChange,
 ) -> tuple[int, int]:
     """Set the keys that differ, and then delete those of `deletions` that do not expire. Return the numbers of both."""
     parts = list(batches(puts))
@@ -139,22 +148,24 @@ async def write_in_parts(
     with progress(session.printing, "writing", len(puts) + len(deletions)) as advance:
         for batch in parts:
             tally.pending_count = len(batch)
-            changed_count += await write_batch(client, batch)
+            changed_count += await write_batch(client, batch, on_change)
             tally.add(len(batch), has_changed=changed_count > 0)
             advance(len(batch))
         for start in range(0, len(deletions), _KEYS_COUNT):
             each = [Txn([Compare(key).lease == 0], [Delete(key)]) for key in deletions[start : start + _KEYS_COUNT]]
             tally.pending_count = len(each)
-            results = (await client.txn(then=each)).results
-            deleted_count += sum(isinstance(done, TxnDone) and done.results == (DeleteDone(1),) for done in results)
+            result = await client.txn(then=each)
+            if count := sum(isinstance(done, TxnDone) and done.results == (DeleteDone(1),) for done in result.results):
+                deleted_count += count
+                on_change(result.revision)
             tally.add(len(each), has_changed=deleted_count > 0)
             advance(len(each))
     return changed_count, deleted_count
 
 
-async def write_batch(client: Client, batch: list[Put]) -> int:
+async def write_batch(client: Client, batch: list[Put], on_change: OnChange = lambda _: None) -> int:
     """Set those keys of one of the `batches` that differ, at one revision. Return their number."""
-    return sum(change is not None for change in await _compare(client, batch, is_written=True))
+    return sum(change is not None for change in await _compare(client, batch, on_change))
 
 
 async def delete_in_parts(session: Session, client: Client, prefix: bytes) -> tuple[int, int]:
@@ -185,7 +196,7 @@ async def changes_of(session: Session, client: Client, puts: Sequence[Put]) -> l
     changes: list[tuple[str, Put]] = []
     with progress(session.printing, "comparing", len(puts)) as advance:
         for batch in batches(puts):
-            found = await _compare(client, batch, is_written=False)
+            found = await _compare(client, batch)
             changes += [(change, put) for change, put in zip(found, batch, strict=True) if change is not None]
             advance(len(batch))
     return changes
@@ -230,24 +241,28 @@ def batches(puts: Sequence[Put]) -> Iterator[list[Put]]:
         yield batch
 
 
-async def _compare(client: Client, batch: list[Put], is_written: bool) -> list[str | None]:
-    """Return "new", "changed" or None for each key. With `is_written`, set those that differ; new ones may count as changed."""
+async def _compare(client: Client, batch: list[Put], on_change: OnChange | None = None) -> list[str | None]:
+    """Return "new", "changed" or None for each key. With `on_change`, set those that differ; new ones may count as changed."""
     if _size_bytes(batch[0]) > _BATCH_BYTES:
         [put] = batch
         present = await client.get(put.key)
         if present is not None and (present.value, present.lease) == (to_bytes(put.value), put.lease):
             return [None]
-        if is_written:
-            await client.put(put.key, put.value, lease=put.lease)
+        if on_change:
+            on_change((await client.put(put.key, put.value, lease=put.lease)).revision)
         return ["new" if present is None else "changed"]
     each = [
         Txn(
             [Compare(put.key).value == put.value, Compare(put.key).lease == (put.lease or 0)],
-            otherwise=[put if is_written else Get(put.key, keys_only=True)],
+            otherwise=[put if on_change else Get(put.key, keys_only=True)],
         )
         for put in batch
     ]
-    return [_change(done) for done in (await client.txn(then=each)).results if isinstance(done, TxnDone)]
+    result = await client.txn(then=each)
+    changes = [_change(done) for done in result.results if isinstance(done, TxnDone)]
+    if on_change and any(changes):
+        on_change(result.revision)
+    return changes
 
 
 def _change(done: TxnDone) -> str | None:

@@ -10,13 +10,16 @@ from typing import IO, TYPE_CHECKING
 import click
 
 from hraft.cli.printing import complain, field, shortened, shown
-from hraft.cli.session import Session, bytes_of, pass_session
+from hraft.cli.session import Session, bytes_of, offline, pass_session
 from hraft.cli.store.bulk_write import changes_of, check_sizes, first_with_value, write_keys
+from hraft.cli.store.hints import can_be_pruned, hint_at_prefix, hint_at_undo
 from hraft.cli.store.key_files.entries import Incomplete, Omitted, Warn, quoted
 from hraft.cli.store.key_files.formats import READERS, WRITERS, file_of, read_keys
-from hraft.cli.store.keys import read_input
+from hraft.cli.store.keys import read_input, revision_option
+from hraft.cli.store.marks import is_mark, report_marks, without_passed_marks
 from hraft.cli.store.prefix_import import PrefixImport
-from hraft.cli.store.prefix_reading import read_prefix
+from hraft.cli.store.prefix_reading import items_at, read_prefix
+from hraft.client.client import Client
 from hraft.client.transactions import Put, to_bytes
 from hraft.errors import HraftError
 
@@ -38,7 +41,12 @@ def _warn(session: Session, text: str) -> None:
     metavar="MODULE:CLASS",
     help="Write nothing unless all keys that the prefix would have fit this class of settings, such as app.settings:Settings.",
 )
-@click.option("--prune", "is_pruning", is_flag=True, help="Delete the other keys with the prefix, except for those that expire.")
+@click.option(
+    "--prune",
+    "is_pruning",
+    is_flag=True,
+    help="Delete the other keys with the prefix, except for those that expire and marks of jobs.",
+)
 @click.option("--dry-run", "is_dry_run", is_flag=True, help="Print the keys that would change, and write nothing.")
 @pass_session
 def import_keys(
@@ -58,7 +66,6 @@ def import_keys(
         warn(f"the keys begin with {prefix!r} without a slash; did you mean --prefix {prefix}/?")
     model = None if model_name is None else _model_check(session, model_name, prefix, warn)
     values = _read_file(file, kind, prefix, model, is_pruning, warn)
-    puts = [Put(key, value) for key, value in values.items()]
     if model is not None and is_pruning:
         try:
             model.check(values)  # The file must be complete, so its errors need no node.
@@ -67,22 +74,33 @@ def import_keys(
     omitted = [key for key, value in values.items() if isinstance(value, Omitted)]
     if omitted and (key := session.run(partial(first_with_value, keys=omitted))) is not None:
         raise click.UsageError(f"the file has no values, and would empty {quoted(key)}; run `etcdctl get` without --keys-only")
-    whole = PrefixImport(session, bytes_of(prefix), values, is_pruning, model, warn) if is_pruning or model else None
-    if is_dry_run:
-        changes, deletions = session.run(whole.plan)[:2] if whole else (session.run(partial(changes_of, session, puts=puts)), [])
-        _print_changes(session, changes, deletions)
-        changed_count, deleted_count = len(changes), len(deletions)
-    elif whole:
-        changed_count, deleted_count = session.run(whole.write)
-    else:
-        changed_count, deleted_count = session.run(partial(write_keys, session, puts=puts, warn=warn)), 0
-    _print_counts(session, changed_count, len(puts) - changed_count, deleted_count if is_pruning else None, is_dry_run)
+
+    async def body(client: Client) -> tuple[int, int]:
+        wanted = await without_passed_marks(client, values, warn)
+        puts = [Put(key, value) for key, value in wanted.items()]
+        whole = PrefixImport(session, bytes_of(prefix), wanted, is_pruning, model, warn) if is_pruning or model else None
+        if is_dry_run:
+            changes, deletions = (await whole.plan(client))[:2] if whole else (await changes_of(session, client, puts), [])
+            _print_changes(session, changes, deletions)
+            return len(changes), len(deletions)
+        revisions: list[int] = []
+        try:
+            if whole:
+                return await whole.write(client, revisions.append)
+            return await write_keys(session, client, puts, warn, revisions.append), 0
+        finally:
+            # Also after Ctrl-C, with which a user stops a wrong import. The counts or the error remain the last line.
+            if revisions:
+                hint_at_undo(session, prefix, values, revisions[0] - 1)
+
+    changed_count, deleted_count = session.run(body)
+    _print_counts(session, changed_count, len(values) - changed_count, deleted_count if is_pruning else None, is_dry_run)
 
 
 def _check_pruned_prefix(prefix: str) -> None:
     if not prefix:
         raise click.UsageError("--prune needs a --prefix, such as web/; without one, it would delete all other keys of the store")
-    if prefix[-1].isalnum():
+    if not can_be_pruned(prefix):
         raise click.UsageError(f"--prune would also delete keys such as {prefix + '2/a'!r}; did you mean --prefix {prefix}/?")
 
 
@@ -151,15 +169,48 @@ def _print_counts(
 @click.option(
     "--format", "kind", type=click.Choice(list(WRITERS)), default="json", show_default=True, help="Format of the output."
 )
+@revision_option
+@click.option(
+    "--from-backup",
+    "backup",
+    type=click.Path(exists=True, dir_okay=False, allow_dash=True),
+    help="Read the keys from this backup, or from stdin (-), without a node.",
+)
 @pass_session
-def export_keys(session: Session, prefix: str, kind: str) -> None:
+@offline
+def export_keys(session: Session, prefix: str, kind: str, revision: int | None, backup: str | None) -> None:
     """Write keys with their values to stdout, as they are at one revision, for `hraft import`.
 
     Keys that expire are left out, such as locks. For a whole cluster, use `hraft backup`.
+
+    To undo a change, export its prefix with --revision or --from-backup, and import that with --prune. These options also
+    leave out the marks of `once` and Celery beat. Together, they read the history in the backup.
     """
     start, warn = bytes_of(prefix), partial(_warn, session)
-    pairs, _ = session.run(lambda client: read_prefix(session, client, start, "export", warn))
-    found = {pair.key[len(start) :]: pair.value for pair in pairs if pair.lease is None}
+
+    async def read(client: Client) -> dict[bytes, bytes]:
+        if revision is None:
+            pairs, _ = await read_prefix(session, client, start, "export", warn)
+        else:
+            pairs = [pair async for pair in items_at(client, start, revision)]
+        return {pair.key: pair.value for pair in pairs if pair.lease is None}
+
+    if backup is None:
+        values = session.run(read)
+    else:
+        from hraft.cli.backup.backup_reading import lasting_values  # Other commands start faster without the storage.
+
+        values = lasting_values(backup, start, revision)
+    if backup is not None or revision is not None:
+        marks = [key for key, value in values.items() if is_mark(key, value)]
+        report_marks(marks, "left out", "old marks would let jobs run again", warn)
+        for key in marks:
+            del values[key]
+        if not values:
+            warn(f"there were no keys to export with the prefix {prefix!r}, so an import with --prune deletes the present ones")
+    if not values:
+        hint_at_prefix(session, prefix, "export --prefix")
+    found = {key[len(start) :]: value for key, value in values.items()}
     try:
         data = file_of(found, kind, warn)
     except ValueError as error:

@@ -14,6 +14,8 @@ from hraft.cli.duration_options import WholeSeconds
 from hraft.cli.printing import Printing, field, shortened, shown
 from hraft.cli.session import NO, Session, bytes_of, pass_session
 from hraft.cli.store.bulk_write import delete_in_parts
+from hraft.cli.store.hints import hint_at_prefix
+from hraft.cli.store.prefix_reading import items_at, page_at
 from hraft.client.client import Client
 from hraft.client.errors import KeyNotFound
 from hraft.client.results import Change, Event, KeyValue
@@ -28,6 +30,9 @@ level_option = click.option(
     default="linearizable",
     show_default=True,
     help="Consistency of the read; stale uses the local data of one node.",
+)
+revision_option = click.option(
+    "--revision", type=click.IntRange(min=0), help="Read the keys as they were at this revision, while the history has it."
 )
 
 
@@ -190,21 +195,30 @@ def delete(
 @click.option("--limit", type=click.IntRange(min=1), help="Maximum number of keys.")
 @click.option("--count", "only_count", is_flag=True, help="Print only the number of keys.")
 @level_option
+@revision_option
 @pass_session
-def list_keys(session: Session, prefix: str, keys_only: bool, limit: int | None, only_count: bool, level: Any) -> None:
+def list_keys(
+    session: Session, prefix: str, keys_only: bool, limit: int | None, only_count: bool, level: Any, revision: int | None
+) -> None:
     """List the keys with the prefix PREFIX in byte order."""
-    printing = session.printing
+    printing, start = session.printing, bytes_of(prefix)
 
-    async def count(client: Client) -> None:
-        found = await client.count(bytes_of(prefix))
+    async def count(client: Client) -> bool:
+        if revision is None:
+            found = await client.count(start)
+        else:
+            found = (await page_at(client, start, revision, limit=1, keys_only=True)).count
         if printing.is_json:
             printing.document({"count": found})
         else:
             printing.line(str(found))
+        return found > 0
 
-    async def body(client: Client) -> None:
-        rows, left = [], limit
-        async for pair in client.items(bytes_of(prefix), keys_only=keys_only, level=level):
+    async def body(client: Client) -> bool:
+        rows, left, has_keys = [], limit, False
+        options = {"keys_only": keys_only, "level": level}
+        async for pair in client.items(start, **options) if revision is None else items_at(client, start, revision, **options):
+            has_keys = True
             if left is not None:
                 if left == 0:
                     break
@@ -217,8 +231,10 @@ def list_keys(session: Session, prefix: str, keys_only: bool, limit: int | None,
                 printing.line("\t".join((shown(pair.key), *(() if keys_only else (shown(pair.value),)))))
         if rows:
             printing.table(("KEY", "REVISION", *(() if keys_only else ("VALUE",))), rows, is_last_cut=not keys_only)
+        return has_keys
 
-    session.run(count if only_count else body)
+    if not session.run(count if only_count else body):
+        hint_at_prefix(session, prefix, "ls")
 
 
 def _row(pair: KeyValue, keys_only: bool) -> tuple[str, ...]:
@@ -261,6 +277,7 @@ def watch(
         raise click.UsageError("pass either a key or a --prefix")
     if reload and (not command or since is not None):
         raise click.UsageError("--reload requires a COMMAND, and cannot be used with --since")
+    hint_at_prefix(session, key or prefix or "", "watch --prefix", is_key=key is not None)
     one = None if key is None else bytes_of(key)
     below = None if prefix is None else bytes_of(prefix)
     if command:

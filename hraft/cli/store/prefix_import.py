@@ -7,10 +7,20 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from hraft import limits
 from hraft.cli.session import Session
-from hraft.cli.store.bulk_write import PartlyWritten, Tally, check_permissions, fits_into_transaction, reporting, write_in_parts
+from hraft.cli.store.bulk_write import (
+    OnChange,
+    PartlyWritten,
+    Tally,
+    check_permissions,
+    fits_into_transaction,
+    reporting,
+    write_in_parts,
+)
 from hraft.cli.store.key_files.entries import Warn
+from hraft.cli.store.marks import is_mark, report_marks
 from hraft.cli.store.prefix_reading import read_prefix
 from hraft.client.client import Client
+from hraft.client.results import DeleteDone
 from hraft.client.transactions import Compare, Comparison, Delete, Put
 from hraft.errors import HraftError
 
@@ -32,7 +42,7 @@ class Plan(NamedTuple):
 
 
 class PrefixImport:
-    """Sets the keys of a file, which have their prefix. Keys that expire are never pruned."""
+    """Sets the keys of a file, which have their prefix. Marks and keys that expire are never pruned."""
 
     def __init__(
         self,
@@ -57,16 +67,19 @@ class PrefixImport:
             if present.get(key) != (value, None)
         ]
         others = [pair for pair in pairs if pair.key not in self._values]
-        deletions = [pair.key for pair in others if self._is_pruning and pair.lease is None]
+        marks = [pair.key for pair in others if pair.lease is None and is_mark(pair.key, pair.value)]
+        spared = {*marks, *(pair.key for pair in others if pair.lease is not None)}
+        deletions = [pair.key for pair in others if self._is_pruning and pair.key not in spared]
+        if self._is_pruning:
+            report_marks(marks, "not pruned", "`hraft del` deletes them", self._warn)
         unchecked = [key for key in (*self._values, *deletions) if key not in self._permitted]
         await check_permissions(self._session, client, [Put(key, b"") for key in unchecked])
         self._permitted.update(unchecked)
         guards = [Compare(key).lease == 0 for key in deletions]
         if self._model is None:
             return Plan(changes, deletions, guards, is_guarded=True)
-        expiring = {pair.key for pair in others if pair.lease is not None}
-        kept = {pair.key: pair.value for pair in others if not self._is_pruning or pair.key in expiring}
-        self._model.check(self._values, kept, expiring)
+        kept = {pair.key: pair.value for pair in others if not self._is_pruning or pair.key in spared}
+        self._model.check(self._values, kept, spared)
         if len(pairs) > limits.TRANSACTION_KEYS_COUNT - 2 * limits.TRANSACTION_OPERATIONS_COUNT:
             return Plan(changes, deletions, guards, is_guarded=False)
         # The comparison of a prefix sees only the keys that exist, so each key that must stay needs its own.
@@ -76,7 +89,7 @@ class PrefixImport:
         most_count = limits.TRANSACTION_OPERATIONS_COUNT
         return Plan(changes, deletions, guards[:most_count], is_guarded=len(guards) <= most_count)
 
-    async def write(self, client: Client) -> tuple[int, int]:
+    async def write(self, client: Client, on_change: OnChange) -> tuple[int, int]:
         """Return the numbers of keys that were set and deleted. Raises like `plan` and `write_keys`.
 
         If the guards cannot vouch for the result, the prefix is read and checked again afterwards.
@@ -87,7 +100,7 @@ class PrefixImport:
         with reporting(self._session, len(plan.changes) + len(plan.deletions)) as tally:
             for _ in range(_ATTEMPTS_COUNT):
                 if plan.changes or plan.deletions:
-                    count, is_guarded = await self._execute(client, plan, tally)
+                    count, is_guarded = await self._execute(client, plan, tally, on_change)
                     if count is not None:
                         changed.update(put.key for _, put in plan.changes)
                         deleted_count += count
@@ -98,15 +111,18 @@ class PrefixImport:
                     return len(changed), deleted_count
             raise HraftError(f"other clients have changed keys with the prefix during each of {_ATTEMPTS_COUNT} attempts")
 
-    async def _execute(self, client: Client, plan: Plan, tally: Tally) -> tuple[int | None, bool]:
+    async def _execute(self, client: Client, plan: Plan, tally: Tally, on_change: OnChange) -> tuple[int | None, bool]:
         """Return the number of deleted keys, or None if a guard has failed, and whether the result is what was checked."""
         puts = [put for _, put in plan.changes]
         operations: list[Put | Delete] = [*puts, *map(Delete, plan.deletions)]
         if not fits_into_transaction(operations, plan.guards):
-            _, deleted_count = await write_in_parts(self._session, client, puts, plan.deletions, tally, self._warn)
+            _, deleted_count = await write_in_parts(self._session, client, puts, plan.deletions, tally, self._warn, on_change)
             return deleted_count, False
         tally.pending_count = len(operations)
-        is_done = (await client.txn(plan.guards, operations)).succeeded
+        result = await client.txn(plan.guards, operations)
+        is_done = result.succeeded
+        if is_done and any(done != DeleteDone(0) for done in result.results):
+            on_change(result.revision)
         tally.add(len(operations) if is_done else 0, has_changed=is_done)
         return len(plan.deletions) if is_done else None, plan.is_guarded
 

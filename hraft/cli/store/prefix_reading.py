@@ -1,6 +1,11 @@
-"""Reads all keys with a prefix as they are at one revision, for export and import."""
+"""Reads all keys with a prefix as they are at one revision, for export, import and ls."""
 
 from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import Any
+
+from msgspec.structs import replace
 
 from hraft.cli.session import Session
 from hraft.cli.store.key_files.entries import Warn
@@ -31,6 +36,33 @@ async def read_prefix(session: Session, client: Client, prefix: bytes, work: str
     if is_mixed:
         warn(f"the store has changed during the {work}, and nodes of hraft 0.2 cannot return one revision")
     return found, first.revision
+
+
+async def page_at(client: Client, prefix: bytes, revision: int, **options: Any) -> Page:
+    """Return a page as it was at a revision that the user has chosen. The options are those of `get_many`."""
+    try:
+        # Nodes do not take revision 0, the empty store. If the history lacks revision 1, an empty result would only do harm.
+        page = await client.get_many(prefix, revision=max(revision, 1), **options)
+    except Refused as error:
+        if isinstance(error, Compacted) and "--from-backup" not in error.detail:  # Nodes up to hraft 0.4 do not name it.
+            reason = "`hraft export --from-backup FILE` reads the keys of a backup"
+        elif error.code == "bad_request" and "unknown parameter 'revision'" in error.detail:
+            reason = "--revision needs nodes of hraft 0.3 or later, unlike `hraft export --from-backup FILE`"
+        else:
+            raise
+        raise type(error)(f"{error.detail}; {reason}", error.code, error.status, error.members) from error
+    return page if revision else replace(page, pairs=(), count=0, next=None, revision=0)
+
+
+async def items_at(client: Client, prefix: bytes, revision: int, **options: Any) -> AsyncIterator[KeyValue]:
+    """Yield the keys of all pages of `page_at`."""
+    after = None
+    while True:
+        page = await page_at(client, prefix, revision, after=after, **options)
+        for pair in page.pairs:
+            yield pair
+        if (after := page.next) is None:
+            return
 
 
 async def _next_page(client: Client, prefix: bytes, after: bytes, revision: int) -> Page:

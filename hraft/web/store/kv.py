@@ -235,7 +235,8 @@ def _check_history(store: KeyValueStore, revision: int) -> None:
         raise unknown_revision(revision, store.revision)
     if revision < store.oldest_revision:
         detail = f"the history starts at revision {store.oldest_revision}, so revision {revision} is no longer available"
-        raise Problem(410, "compacted", detail, oldest_revision=store.oldest_revision)
+        way_out = "`hraft export --from-backup FILE` reads the keys of a backup"
+        raise Problem(410, "compacted", f"{detail}; {way_out}", oldest_revision=store.oldest_revision)
 
 
 def _conditional(compare: tuple[Compare, ...], key: bytes, operation: Put | DeleteRange) -> Transaction:

@@ -31,7 +31,9 @@ class Node(Calls):
             raise event
         event()
         # Small pages, which the node sends at once.
-        target = f"{request.path}?{request.query}{'&limit=10' if request.path == '/v1/kv' else ''}"
+        target = (
+            f"{request.path}?{request.query}{'&limit=10' if request.path == '/v1/kv' and 'limit=' not in request.query else ''}"
+        )
         reply = self.site.ask(request.method, target, request.body, Authorization=EVERYBODY[self.who])
         return Response("http://a:1", reply.status, reply.headers, reply.body)
 

@@ -84,7 +84,7 @@ def test_changes_that_fit_into_a_transaction_are_one_revision(changed) -> None:
     result, printed = node.imports(numbered(200) | {f"p/{number:04}": "2" for number in changed})
     assert f"{len(changed)} keys changed, {200 - len(changed)} unchanged\n" == printed
     assert revision + 1 == node.revision
-    assert "" == result.stderr
+    assert "warning" not in result.stderr
 
 
 @pytest.mark.parametrize("pairs", [numbered(129), numbered(2, value="x" * 1_200_000)], ids=["many", "large"])

@@ -53,6 +53,10 @@ def node():
     return Node("writer")
 
 
+def warnings(result):
+    return result.stderr.partition("hraft: to undo")[0]
+
+
 def lock(node, key="p/lock"):
     node.change("PUT", f"/v1/kv/{key}?lease=12", b"held")
 
@@ -150,7 +154,7 @@ def test_a_model_can_be_of_the_whole_store(node):
 
 def test_a_doubt_is_one_warning(node):
     result, _ = node.imports({"name": "a", "verify": False}, *MODEL, "--prune")
-    assert "hraft: warning: 'p/verify': it is read as text, because its field allows text\n" == result.stderr
+    assert "hraft: warning: 'p/verify': it is read as text, because its field allows text\n" == warnings(result)
     assert 0 == result.exit_code
 
 
@@ -169,7 +173,7 @@ def test_another_type_does_not_become_text_in_silence(node, value, code, message
 
 
 def test_the_string_null_is_text(node):
-    assert "" == node.imports({"name": "null"}, *MODEL)[0].stderr
+    assert "" == warnings(node.imports({"name": "null"}, *MODEL)[0])
 
 
 def test_a_prefix_without_its_slash_gets_a_warning(node):

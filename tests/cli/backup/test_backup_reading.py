@@ -1,0 +1,69 @@
+"""`hraft export --from-backup`, which has no client here."""
+
+import gzip
+import json
+import tracemalloc
+
+import pytest
+
+from hraft.kv.snapshot import decode_prefix
+from hraft.raft.types import Configuration, Snapshot
+from hraft.storage.snapshots import encode
+from tests.cli.cli_doubles import run
+
+
+def lines(others_count=1, store=2):
+    yield b'{"store":%d,"revision":5,"keys":%d,"leases":1}' % (store, others_count + 1)
+    yield b'{"key":"p/a","value":"1","create_revision":1,"mod_revision":1,"version":1}'
+    for number in range(others_count):
+        yield b'{"key":"q/%06d","value":"","create_revision":1,"mod_revision":1,"version":1,"lease":7}' % number
+    yield b'{"lease":7,"ttl_seconds":10}'
+
+
+def backup_of(lines):
+    return b"".join(encode(Snapshot(9, 1, Configuration()), "cluster", lines))
+
+
+def export(data, *words):
+    return run(None, "export", "--prefix", "p/", "--from-backup", "-", *words, stdin=data)
+
+
+GOOD = backup_of(lines())
+DAMAGED = {
+    "no end": b"",
+    "incomplete": GOOD[:-9],
+    "checksum": GOOD.replace(b"q/", b"r/"),
+    "compressed file is damaged": gzip.compress(GOOD)[:-5],
+    "not the header": b'{"a": "1"}\n',
+    "later version": backup_of(lines(store=99)),
+    "state of an application": backup_of([b"[1]"]),
+    "announces": backup_of([*lines(), b"{}"]),
+}
+
+
+@pytest.mark.parametrize("save", [bytes, gzip.compress, lambda data: b"\xef\xbb\xbf" + data.replace(b"\n", b"\r\n")])
+def test_a_backup_is_read_in_each_form_that_a_restore_reads(save):
+    assert {"a": "1"} == json.loads(export(save(GOOD))[1])
+
+
+@pytest.mark.parametrize("reason", DAMAGED)
+def test_damage_is_refused_before_anything_is_printed(reason):
+    result, printed = export(DAMAGED[reason])
+    assert (1, "") == (result.exit_code, printed)
+    assert reason in result.stderr
+
+
+@pytest.mark.parametrize("revision", ["4", "6"])
+def test_a_revision_outside_of_the_backup_is_refused(revision):
+    result, printed = export(GOOD, "--revision", revision)
+    assert (5, "") == (result.exit_code, printed)
+    assert "revisions 5 to 5" in result.stderr
+
+
+def test_other_keys_take_no_memory():
+    tracemalloc.start()
+    try:
+        decode_prefix(lines(5000), b"p/")
+        assert tracemalloc.get_traced_memory()[1] < 200_000
+    finally:
+        tracemalloc.stop()

@@ -1,0 +1,117 @@
+"""The commands that an import prints are read by a real shell, and must bring the earlier keys back."""
+
+import json
+import os
+import subprocess
+
+import pytest
+
+from hraft.client.errors import Unavailable
+from tests.cli.cli_doubles import PAIR, DoubleClient, run
+from tests.cli.store.import_doubles import Node, numbered
+from tests.support.requirements import needs_program
+
+pytestmark = needs_program("bash")
+
+
+@pytest.fixture(autouse=True)
+def directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def stored(node):
+    return {key: (record.value, record.lease) for key, record in node.site.node.state_machine.range()}
+
+
+def commands(result):
+    """Return the arguments of both commands as bash passes them."""
+    lines = [line for line in result.stderr.splitlines() if line.startswith("  hraft")]
+    scripts = ["exec 3>&1; hraft() { printf '%s\\0' \"$@\" >&3; }\n" + line for line in lines]
+    return [os.fsdecode(subprocess.check_output(["bash", "-c", script])).split("\0")[:-1] for script in scripts]
+
+
+def undo(node, result):
+    export, imports = commands(result)
+    [name] = os.listdir()
+    with open(name, "w", encoding="utf-8") as file:
+        file.write(run(node, *export)[1])
+    assert 0 == run(node, *imports)[0].exit_code
+
+
+@pytest.mark.parametrize("prune", [(), ("--prune",)])
+@pytest.mark.parametrize(
+    "pairs",
+    [{"0000": "2", "new": "2"}, numbered(70, "", "2"), numbered(135, "", "2"), {"0001": "x" * 3000}],
+    ids=["few", "one transaction", "parts", "large"],
+)
+def test_each_way_of_writing_is_undone(pairs, prune, monkeypatch):
+    monkeypatch.setattr("hraft.cli.store.bulk_write._BATCH_BYTES", 2000)
+    node = Node("writer")
+    node.set(numbered(12))
+    before = stored(node)
+    undo(node, node.imports(pairs, "--prefix", "p/", *prune)[0])
+    assert before == stored(node)
+
+
+def test_deletions_in_parts_are_undone():
+    node = Node("writer")
+    node.set(numbered(130))
+    before = stored(node)
+    undo(node, node.imports({"0000": "1"}, "--prefix", "p/", "--prune")[0])
+    assert before == stored(node)
+
+
+@pytest.mark.parametrize("prefix", ["a b/", "it's $(echo x)`echo y`;*/", "--json/", "\x1b[2J\n1'\\/", "é\u202e:", "\udcff/", ""])
+def test_a_prefix_stays_text(prefix):
+    node = Node("writer")
+    before = stored(node)
+    result, _ = node.imports({"p/a": 1, "p/b": 2}, "--prefix", prefix)
+    assert result.stderr.replace("\n", "").isprintable()
+    undo(node, result)
+    assert before == stored(node)
+
+
+def test_an_import_that_was_cut_off_is_undone():
+    node = Node("writer")
+    before, node.before = stored(node), {6: Unavailable("down")}
+    result, _ = node.imports(numbered(200))
+    assert 4 == result.exit_code
+    undo(node, result)
+    assert before == stored(node)
+
+
+def test_keys_without_a_common_folder_are_set_back_but_not_pruned():
+    node = Node("writer")
+    node.set({"x1": "old"})
+    result, _ = node.imports({"x1": "new", "x2": "new"})
+    assert "new keys stay" in result.stderr
+    undo(node, result)
+    assert {"x1": "old", "x2": "new"} == node.values("x")
+
+
+def test_the_commands_reach_the_same_cluster_as_the_same_user(monkeypatch):
+    monkeypatch.setenv("HRAFT_ENDPOINTS", "http://c:3")
+    result, _ = Node().imports({"p/a": 1}, "-e", "http://c:3", "--token-file", "my token")
+    assert 2 * [["--endpoints", "http://c:3", "--token-file", "my token"]] == [words[:4] for words in commands(result)]
+
+
+def test_scripts_and_imports_without_changes_get_no_hint():
+    node = Node()
+    assert "" == node.imports({"p/a": 1}, "--dry-run")[0].stderr
+    result, printed = node.imports({"p/a": 1}, is_json=True)
+    assert ("", {"changed": 1, "unchanged": 0}) == (result.stderr, json.loads(printed))
+    assert "" == node.imports({"p/a": 1})[0].stderr
+
+
+@pytest.mark.parametrize("line", ["watch cfg/", "watch cfg/*", "watch --prefix cfg/*", "ls cfg/*", "ls cfg/*.port --count"])
+def test_patterns_and_folders_get_a_hint_about_prefixes(line):
+    client = DoubleClient(watch=[], items=[], count=0)
+    result, _ = run(client, *line.split())
+    assert 0 == result.exit_code
+    assert result.stderr.endswith("hraft ls cfg/\n" if line.startswith("ls") else "hraft watch --prefix cfg/\n")
+    assert "" == run(client, *line.split(), is_json=True)[0].stderr
+
+
+@pytest.mark.parametrize("line", ["watch cfg", "watch --prefix cfg/", "ls a*"])
+def test_commands_that_work_get_no_hint(line):
+    assert "" == run(DoubleClient(watch=[], items=[PAIR]), *line.split())[0].stderr
