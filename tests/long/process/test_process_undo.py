@@ -1,0 +1,98 @@
+"""A user prunes the wrong prefix. The commands of docs/recovery.md find out who did it, and bring the keys back."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime, timezone
+
+import msgspec
+
+from hraft import BlockingClient, Credentials, Increment
+from hraft.cli.store.marks import is_mark
+from hraft.contrib.celery import _LastRun
+from tests.support.paths import ROOT
+from tests.support.processes import PATIENT, ProcessCluster, wait_until
+from tests.support.requirements import needs_program
+
+PASSWORD = "correct horse"
+SETTINGS = {b"web/size": b"20", b"web/db/host": b"db.example", b"web/logo": b"\x89PNG\xff", "web/gruß wort".encode(): b""}
+
+
+def steps() -> list[str]:
+    section = (ROOT / "docs" / "recovery.md").read_text("utf-8").partition("## Undoing a wrong change")[2].partition("\n## ")[0]
+    return re.findall(r"^    ((?:grep|hraft) .*)", section, re.MULTILINE)
+
+
+@needs_program("bash")
+def test_a_wrong_prune_is_traced_and_undone_after_it_has_left_the_history(cluster: ProcessCluster) -> None:
+    with ThreadPoolExecutor(1) as pool:  # The reactor runs in the thread of the tests.
+        pool.submit(story, cluster).result()
+
+
+def story(cluster: ProcessCluster) -> None:
+    folder, environment = cluster.folder, {**cluster.environment, "HRAFT_USER": "ada", "HRAFT_PASSWORD": PASSWORD}
+
+    def shell(line: str, code: int = 0) -> subprocess.CompletedProcess[str]:
+        script = f'set -e; umask 077; hraft() {{ "{sys.executable}" -m hraft "$@"; }}\n{line}'
+        done = subprocess.run(["bash", "-c", script], cwd=folder, env=environment, capture_output=True, text=True, timeout=120)
+        assert code == done.returncode, done.stderr
+        return done
+
+    shell(f"for name in ada ann; do echo '{PASSWORD}' | hraft users add users $name --role admin; done")
+    log = folder / "node0.access.log"
+    node = cluster.node(*PATIENT, "--auth", f"file:{folder}/users", "--access-log", str(log)).start().wait_until_started()
+    url = environment["HRAFT_ENDPOINTS"] = f"http://{node.http_address}"
+    credentials = Credentials.of_password("ada", PASSWORD)
+    search, from_history, from_backup, *put_back = steps()
+
+    with BlockingClient(url, credentials=credentials, deadline_seconds=120) as client:
+
+        def bills_are_sent(period: str) -> bool:
+            with client.once("web/bills", period, ttl_seconds=600) as is_mine:
+                return is_mine
+
+        for key, value in SETTINGS.items():
+            client.put(key, value)
+        assert bills_are_sent("2027-03")
+        client.increment("web/hits/0", ttl_seconds=3600)
+        client.increment("orders")
+        with client.lock("web/deploy", ttl_seconds=600):
+            shell("hraft backup today.jsonl")
+        assert bills_are_sent("2027-04")
+
+        lock = client.lock("web/deploy", ttl_seconds=600)
+        with lock:
+            wrong = shell("""echo '{"size": 5, "queue": "mail"}' | hraft --user ann import - --prefix web/ --prune""")
+            shell(wrong.stderr.splitlines()[-2])
+            for _ in range(600):  # Each hit is an event of the history. Single requests would take a minute.
+                client.txn(then=[Increment(f"web/hits/{visitor}", ttl_seconds=3600) for visitor in range(100)])
+            client.increment("orders")
+
+            wait_until(lambda: "web/db/host" in log.read_text().partition(" ann ")[2], "the line of the import")
+            [line] = [each for each in shell(search).stdout.splitlines() if "delete=web/db/host" in each]
+            [(user, time, revision)] = re.findall(r" - (\S+) \[(.*?)\].* revision=(\d+)", line)
+            assert "ann" == user
+            assert datetime.strptime(time, "%d/%b/%Y:%H:%M:%S %z")
+            good = str(int(revision) - 1)
+            refusal = shell(from_history.replace("4711", good), code=5).stderr
+            assert "compacted" in refusal
+            assert 1 == refusal.count("--from-backup")
+            shell(from_backup)
+            assert (folder / f"before-{good}.json").read_bytes() == (folder / "before.json").read_bytes()
+            shell("\n".join(put_back))
+
+            lasting = {pair.key: pair.value for pair in client.items("web/") if pair.lease is None}
+            assert {**SETTINGS, b"web/bills/once": b"2027-04"} == lasting
+            assert lock.put("deployed", "yes").succeeded
+        assert 0 == client.count("web/deploy")
+        assert 602 == client.increment("web/hits/0")
+        assert 3 == client.increment("orders")
+        assert not bills_are_sent("2027-04")
+
+
+def test_what_beat_stores_is_a_mark() -> None:
+    run = _LastRun(datetime(2027, 3, 1, tzinfo=timezone.utc), 1, None, True)
+    assert is_mark(b"celery/shop/runs/mail", msgspec.json.encode(run))
