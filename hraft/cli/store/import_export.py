@@ -126,7 +126,7 @@ def _read_file(
 
     try:
         data = read_input(file)
-        found = read_keys(data, name, kind, warn_of_file, model.key_for_variable if model else None)
+        found = read_keys(data, name, kind, warn_of_file, model.read_variables if model else None)
         if is_pruning and not found and data.strip() != b"{}" and b"#" not in data:
             raise ValueError("it is empty, so --prune would delete all keys; if you want that, import {} as JSON")
         values = {bytes_of(prefix) + key: value for key, value in found.items()}

@@ -79,7 +79,7 @@ class PrefixImport:
         if self._model is None:
             return Plan(changes, deletions, guards, is_guarded=True)
         kept = {pair.key: pair.value for pair in others if not self._is_pruning or pair.key in spared}
-        self._model.check(self._values, kept, spared)
+        self._model.check(self._values, kept, spared, deletions)
         if len(pairs) > limits.TRANSACTION_KEYS_COUNT - 2 * limits.TRANSACTION_OPERATIONS_COUNT:
             return Plan(changes, deletions, guards, is_guarded=False)
         # The comparison of a prefix sees only the keys that exist, so each key that must stay needs its own.
