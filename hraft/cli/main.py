@@ -42,7 +42,7 @@ SUBCOMMANDS: dict[str, dict[str, tuple[str, str, str]]] = {
         "du": ("store.sizes", "largest_prefixes", "List the prefixes that use the most memory."),
         "watch": ("store.keys", "watch", "Print each change of a key or a prefix."),
         "txn": ("store.keys", "transact", "Run a transaction."),
-        "import": ("store.import_export", "import_keys", "Set the keys in a JSON, TOML, .env or CSV file."),
+        "import": ("store.import_export", "import_keys", "Set the keys in a JSON, YAML, TOML, .env or CSV file."),
         "export": ("store.import_export", "export_keys", "Write keys and values as JSON, .env lines or CSV."),
         "import-etcd": ("store.from_etcd", "import_etcd", "Copy all keys and leases from a running etcd."),
     },

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from time import sleep
 from weakref import ref
 
 from hraft import OutcomeUnknown, Unavailable
@@ -65,7 +65,7 @@ class _Outage(threading.Thread):
                     return
                 except (Unavailable, OutcomeUnknown) as error:
                     self.reason = str(error)
-                sleep(_PAUSE_SECONDS)
+                time.sleep(_PAUSE_SECONDS)
 
     def _is_needed(self) -> bool:
         """Calls that fail together can each start a thread. Only the last one goes on."""

@@ -72,6 +72,7 @@ class NotingExecutor(Executor):
         return plan if is_local(plan) else Call(lambda _: self.execute(plan), tuple(uses(plan)))
 
     def execute(self, plan: Plan[T]) -> T | Deferred[T]:
+        """Execute a plan, and note its outcome if it is a write."""
         if isinstance(plan, Call):
             self._calls.append(plan)
         if not isinstance(plan, Write):

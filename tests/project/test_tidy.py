@@ -16,9 +16,11 @@ from tests.support.paths import ROOT
 GLANCE_LINES_COUNT = 8
 MACHINE_PATH = re.compile(r"/(home|root|work|Users|usr/local|opt)/|/tmp/(?!\.\.\.)")
 REAL_PROCESSES = ("tests/slow/process", "tests/long/process", "tests/release/integrations", "tests/support/processes.py")
+#: Code that waits outside of any reactor.
+OWN_THREADS = ("hraft/contrib/outages.py",)
 #: Calls that block the reactor or make a run unrepeatable, and the folders that may use them.
 BANNED_CALLS = {
-    "time.sleep": (*REAL_PROCESSES, "tests/release/chaos"),
+    "time.sleep": (*REAL_PROCESSES, *OWN_THREADS, "tests/release/chaos"),
     "time.time": REAL_PROCESSES,
     "random.random": (),
     "random.randint": (),

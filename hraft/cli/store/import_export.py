@@ -52,7 +52,7 @@ def _warn(session: Session, text: str) -> None:
 def import_keys(
     session: Session, file: IO[bytes], prefix: str, kind: str | None, model_name: str | None, is_pruning: bool, is_dry_run: bool
 ) -> None:
-    """Set the keys in FILE, or on stdin (-): JSON, TOML, an .env file, or CSV with the columns key and value.
+    """Set the keys in FILE, or on stdin (-): JSON, YAML, TOML, an .env file, or CSV with the columns key and value.
 
     Nested names become keys like db/host. The JSON can also be the output of `consul kv export` or `etcdctl get -w json`.
 

@@ -17,7 +17,7 @@ from hraft.cli.store.key_files.entries import Entry, Warn, quoted
 from hraft.cli.store.key_files.nested import read_json
 
 #: What all aliases together may add to a document.
-ALIASED_NODES_COUNT, ALIASED_CHARACTERS_COUNT = 100_000, 16 * 1024 * 1024
+ALIASED_NODES_COUNT, ALIASED_CHARACTERS_COUNT = 100_000, 16_000_000
 DEPTH: Final = 100
 _WARNINGS_COUNT: Final = 20
 _TAG: Final = "tag:yaml.org,2002:"
@@ -73,7 +73,7 @@ class _Loader(yaml.SafeLoader):
         """Empty documents do not count, such as that after a last `---`."""
         root = None
         while self.check_node():
-            mark, node = self.peek_event().start_mark, self.get_node()
+            mark, node = self.peek_event().start_mark, self.get_node()  # type: ignore[no-untyped-call]
             self._sizes.clear()
             if node is not None and node.value != "":
                 if root is not None:
@@ -94,7 +94,8 @@ class _Loader(yaml.SafeLoader):
             _refuse(self.get_mark(), "it is not YAML: an escape is no character; put a backslash in single quotes")
 
     def compose_node(self, parent: Any, index: Any) -> Any:
-        event, before = self.peek_event(), self._size
+        """Check and count the next node."""
+        event, before = self.peek_event(), self._size  # type: ignore[no-untyped-call]
         if isinstance(event, yaml.AliasEvent):
             node = super().compose_node(parent, index)
             self._count_alias(event)
