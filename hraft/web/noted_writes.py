@@ -98,7 +98,7 @@ class NotingExecutor(Executor):
                 note(None)
             return failure
 
-        answered = super().execute(replace(write, answer=answer))
+        answered: T | Deferred[T] = super().execute(replace(write, answer=answer))
         return answered.addErrback(failed) if isinstance(answered, Deferred) else answered
 
 

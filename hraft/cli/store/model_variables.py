@@ -196,7 +196,8 @@ class Variables:
     def _read_without_source(self, line: _Line) -> None:
         """Add or skip a line that fills no field in pydantic-settings. PAGE_SIZE and DB__HOST have a meaning for all models."""
         key = line.name if "/" in line.name else self._reader.key_for_variable(line.name)
-        is_field = any(key.partition("/")[0] in field.names for field in fields_of(self._reader.model))
+        model: type = self._reader.model
+        is_field = any(key.partition("/")[0] in field.names for field in fields_of(model))
         if any(self._is_placeholder(each, line) for each in self._all if each is self._top or not is_field):
             self._placeholders[key] = line
             return
