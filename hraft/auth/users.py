@@ -23,7 +23,12 @@ from hraft.errors import BadUserFile
 from hraft.kv.json_input import check_names
 from hraft.kv.users import PASSWORD_HASH_BYTES, Role, Rule, User, UserRecord, fields_of, password_parts, user_of
 from hraft.net.certificates import read_ordinary
-from hraft.operating_system import IS_POSIX, fsync
+from hraft.operating_system.files import (
+    copy_owner,
+    fsync,
+    fsync_directory,
+    user_id,
+)
 
 USER_FILE_BYTES = 4 * 1024 * 1024
 
@@ -215,8 +220,9 @@ def edit_users(path: str, change: Callable[[dict[str, User]], object]) -> None:
             file.flush()
             fsync(descriptor)
         os.replace(temporary, path)
-        if IS_POSIX:
-            _sync_names(os.path.dirname(path))
+        # A removed user must not return after a power failure. But not every file system or permission allows this.
+        with suppress(OSError):
+            fsync_directory(os.path.dirname(path))
     except OSError as error:
         raise BadUserFile(f"{path} cannot be written: {error.strerror}") from error
     finally:
@@ -224,25 +230,12 @@ def edit_users(path: str, change: Callable[[dict[str, User]], object]) -> None:
             os.remove(temporary)
 
 
-def _sync_names(directory: str) -> None:
-    """Make the names in a directory durable, so that a removed user does not return after a power failure.
-
-    Errors are ignored: the file is already replaced, and not every file system or permission allows this.
-    """
-    with suppress(OSError):
-        descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            fsync(descriptor)
-        finally:
-            os.close(descriptor)
-
-
 def _check_not_planted(path: str) -> None:
     """Reject a file or link of another user in a directory such as /tmp: it may contain an admin, and its owner can change it."""
     with suppress(FileNotFoundError):
         owner = os.lstat(path).st_uid
         is_shared = os.stat(os.path.dirname(path) or ".").st_mode & stat.S_IWOTH
-        if IS_POSIX and is_shared and owner != os.geteuid():
+        if is_shared and owner != user_id():
             raise BadUserFile(
                 f"{path} belongs to another user and is in a directory that all users can write to; use another directory"
             )
@@ -251,9 +244,7 @@ def _check_not_planted(path: str) -> None:
 def _keep_owner(path: str, descriptor: int) -> None:
     """Copy the owner of the old file, because root may edit the file of a node that runs as a different user."""
     with suppress(OSError):
-        found = os.stat(path)
-        if IS_POSIX and (found.st_uid, found.st_gid) != (os.geteuid(), os.getegid()):
-            os.fchown(descriptor, found.st_uid, found.st_gid)
+        copy_owner(os.stat(path), descriptor)
 
 
 def _bytes_of(path: str) -> bytes:

@@ -11,7 +11,6 @@ import os
 import shutil
 import signal
 import subprocess
-import sys
 from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
@@ -19,6 +18,8 @@ from threading import Thread
 from typing import TypeVar
 
 import click
+
+from hraft.operating_system import IS_LINUX, IS_POSIX
 
 #: From SIGTERM to SIGKILL.
 GRACE_SECONDS = 5.0
@@ -42,7 +43,7 @@ def _obstacle(program: str) -> str | None:
             return "it is a directory"
         return "it is not executable; allow that with chmod +x" if shutil.which(program, os.F_OK) else "program not found"
     line = _first_line(path)
-    words = line[2:].split() if line.startswith(b"#!") and os.name == "posix" else []
+    words = line[2:].split() if line.startswith(b"#!") and IS_POSIX else []
     if not words:
         return None
     # After an option, a carriage return is up to the interpreter.
@@ -64,7 +65,7 @@ def start_program(start: Callable[[tuple[str, ...]], T], command: tuple[str, ...
         return start(command)
     except OSError as error:
         path = shutil.which(command[0])
-        if error.errno != errno.ENOEXEC or os.name != "posix" or path is None or b"\0" in _first_line(path):
+        if error.errno != errno.ENOEXEC or not IS_POSIX or path is None or b"\0" in _first_line(path):
             raise
     return start(("/bin/sh", "--", path, *command[1:]))
 
@@ -76,7 +77,7 @@ def shell_code(code: int) -> int:
 
 def adopt_orphans() -> None:
     """From now on, keep processes whose parent ends among the descendants of this process, which has to reap them."""
-    if sys.platform == "linux":
+    if IS_LINUX:
         ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
 
@@ -103,7 +104,7 @@ def signal_all(number: signal.Signals, command_pid: int | None) -> None:
 
 def end_all(process: subprocess.Popen[bytes]) -> None:
     """Send SIGTERM to a running command and its descendants, and SIGKILL to those that remain after the grace period."""
-    if sys.platform != "linux":
+    if not IS_LINUX:
         process.terminate()
         with suppress(subprocess.TimeoutExpired):
             process.wait(GRACE_SECONDS)

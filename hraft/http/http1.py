@@ -24,7 +24,7 @@ from typing import Any, Protocol, TypeAlias
 
 from twisted.internet import protocol
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall, IHalfCloseableProtocol, IPushProducer, IReactorTime, ITCPTransport
+from twisted.internet.interfaces import IDelayedCall, IHalfCloseableProtocol, IPushProducer, IReactorTime
 from twisted.internet.protocol import connectionDone
 from twisted.python.failure import Failure
 from twisted.web.http import datetimeToString
@@ -51,7 +51,7 @@ from hraft.http.request_parser import RequestParser
 from hraft.http.resource import ApiResource
 from hraft.http.streams import StreamedResponse, Streaming
 from hraft.http.turns import Renewals, Scheduler
-from hraft.net.sockets import limit_unsent, send
+from hraft.net.sockets import enable_options, limit_unsent, send
 from hraft.turn_share import SLICE_SECONDS, DeferredCall
 
 #: Large responses are written to the transport in portions of this size, as the client reads.
@@ -209,8 +209,7 @@ class HttpConnection(protocol.Protocol):
     # --- connection lifecycle --------------------------------------------------------------------
 
     def connectionMade(self) -> None:
-        if ITCPTransport.providedBy(self.transport):
-            self.transport.setTcpNoDelay(True)
+        enable_options(self.transport, "setTcpNoDelay")
         limit_unsent(self.transport)
         self.transport.registerProducer(self, True)
         self._site.opened(self, self._is_guest)

@@ -27,7 +27,7 @@ from h2.exceptions import H2Error
 from h2.settings import SettingCodes
 from hyperframe.frame import GoAwayFrame
 from twisted.internet import protocol
-from twisted.internet.interfaces import IDelayedCall, IPushProducer, IReactorTime, ITCPTransport
+from twisted.internet.interfaces import IDelayedCall, IPushProducer, IReactorTime
 from twisted.internet.protocol import connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
@@ -39,7 +39,7 @@ from hraft.http.memory import UNCOUNTED_BYTES, MemoryBudget
 from hraft.http.messages import address_of
 from hraft.http.problems import NOT_DONE, Problem, retry_later, too_slow
 from hraft.http.turns import Scheduler
-from hraft.net.sockets import lose_after, send
+from hraft.net.sockets import enable_options, lose_after, send
 from hraft.turn_share import SLICE_SECONDS, DeferredCall
 
 #: Every connection begins with this (RFC 9113, Section 3.4). There is no such method in HTTP/1.1.
@@ -254,8 +254,7 @@ class Http2Connection(protocol.Protocol):
     # --- connection lifecycle --------------------------------------------------------------------
 
     def connectionMade(self) -> None:
-        if ITCPTransport.providedBy(self.transport):
-            self.transport.setTcpNoDelay(True)
+        enable_options(self.transport, "setTcpNoDelay")
         lose_after(self.transport, VANISHED_SECONDS)
         self.transport.registerProducer(self, True)
         self._peer = address_of(self.transport.getPeer())

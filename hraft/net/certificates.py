@@ -34,7 +34,11 @@ from hraft.errors import CertificateUnusable
 from hraft.net.pem import PEM_FILE_BYTES, certificates_in, key_in
 from hraft.net.secrets import UTF_16_MARKS, exposure, unreadable
 from hraft.net.tls_errors import EXPIRED
-from hraft.operating_system import IS_POSIX, permissions_of
+from hraft.operating_system.files import (
+    O_NONBLOCK,
+    permissions_of,
+    user_id,
+)
 
 _T = TypeVar("_T")
 _Extension = TypeVar("_Extension", bound=x509.ExtensionType)
@@ -48,7 +52,7 @@ def read_ordinary(path: str, most_bytes: int) -> tuple[bytes, os.stat_result]:
     Returns up to `most_bytes` + 1 bytes, so that the caller can detect a file that is too long. Other kinds of files are errors:
     a pipe would block until another process writes to it, and could not be read again.
     """
-    descriptor = os.open(path, os.O_RDONLY | getattr(os, "O_NONBLOCK", 0))
+    descriptor = os.open(path, os.O_RDONLY | O_NONBLOCK)
     with os.fdopen(descriptor, "rb", closefd=True) as file:
         found = os.fstat(descriptor)
         if stat.S_ISDIR(found.st_mode):
@@ -60,7 +64,7 @@ def read_ordinary(path: str, most_bytes: int) -> tuple[bytes, os.stat_result]:
 
 def is_anothers(owner: int) -> bool:
     """Whether the owner of a file is neither root nor the user of this process. Such an owner can change it at any time."""
-    return IS_POSIX and owner not in (0, os.geteuid())
+    return owner not in (0, user_id())
 
 
 # --- shared secret ----------------------------------------------------------------------------------

@@ -12,7 +12,9 @@ import sys
 from contextlib import nullcontext
 
 from hraft.errors import BadUserFile
-from hraft.operating_system import permissions_of
+from hraft.operating_system.files import (
+    permissions_of,
+)
 
 WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
 _LINE_BYTES = 4096

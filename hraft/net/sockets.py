@@ -6,9 +6,7 @@ Listening is synchronous, so that a node whose port is in use fails to start ins
 from __future__ import annotations
 
 import errno
-import os
 import socket
-import sys
 from contextlib import suppress
 from typing import Any, cast
 
@@ -25,6 +23,7 @@ from twisted.protocols.policies import ProtocolWrapper
 
 from hraft.errors import BadAddress, PortUnusable
 from hraft.net.addresses import Address, Endpoint
+from hraft.operating_system.network import TCP_NOTSENT_LOWAT, allow_restart, socket_error_text
 
 #: Connections that the kernel keeps while the reactor is busy.
 BACKLOG_CONNECTIONS_COUNT = 4096
@@ -32,8 +31,6 @@ BACKLOG_CONNECTIONS_COUNT = 4096
 ACCEPTED_CONNECTIONS_COUNT = 32
 #: Data that the kernel takes for a connection before it can send it: see `limit_unsent`.
 UNSENT_BYTES = 128 * 1024
-#: A Python that was built with old headers, such as that of conda-forge, lacks the name although Linux has the option.
-_TCP_NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if sys.platform == "linux" else None)
 
 #: How long to wait for a TCP connection, unless the caller passes another value.
 CONNECT_TIMEOUT_SECONDS = 30.0
@@ -140,7 +137,7 @@ def _resolve(where: Address) -> list[tuple[int, Any]]:
 def _bound_socket(family: int, name: Any) -> socket.socket:
     made = socket.socket(family, socket.SOCK_STREAM)
     try:
-        made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        allow_restart(made)
         if family == socket.AF_INET6:
             # Otherwise it depends on the system whether :: includes the IPv4 port.
             made.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
@@ -184,7 +181,7 @@ def _unusable(where: Address, error: OSError | None) -> PortUnusable:
         errno.EADDRNOTAVAIL: "; use an address of this machine",
         errno.EACCES: "; ports below 1024 require root or CAP_NET_BIND_SERVICE",
     }.get(error.errno, "")
-    return PortUnusable(f"cannot listen on {where}: {os.strerror(error.errno)}{advice}")
+    return PortUnusable(f"cannot listen on {where}: {socket_error_text(error)}{advice}")
 
 
 def _one_line(error: BaseException) -> str:
@@ -235,9 +232,9 @@ def limit_unsent(transport: Any) -> None:
     that does not read. Data in transit is not limited. Does nothing if this is not a TCP connection.
     """
     handle = _socket_of(transport)
-    if handle is not None and _TCP_NOTSENT_LOWAT is not None:
+    if handle is not None and TCP_NOTSENT_LOWAT is not None:
         with suppress(OSError):  # Some sandboxes lack the option.
-            handle.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, UNSENT_BYTES)
+            handle.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, UNSENT_BYTES)
 
 
 def lose_after(transport: Any, seconds: float) -> None:
@@ -249,12 +246,21 @@ def lose_after(transport: Any, seconds: float) -> None:
     handle = _socket_of(transport)
     if handle is None:
         return
-    handle.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     interval_seconds = max(1, int(seconds / 4))
     values = {"TCP_USER_TIMEOUT": int(1000 * seconds), "TCP_KEEPIDLE": interval_seconds, "TCP_KEEPINTVL": interval_seconds}
-    for name, value in values.items():
-        if hasattr(socket, name):
-            handle.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+    with suppress(OSError):  # As in `enable_options`.
+        handle.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for name, value in values.items():
+            if hasattr(socket, name):
+                handle.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+
+
+def enable_options(transport: Any, *setters: str) -> None:
+    """Call these methods of a TCP transport, such as `setTcpNoDelay`. UNIX sockets do not have them."""
+    with suppress(OSError):  # macOS refuses options for a connection that was reset. The reactor will notice that.
+        for name in setters:
+            if hasattr(transport, name):
+                getattr(transport, name)(True)
 
 
 def http_hint(sentence: str) -> bytes:

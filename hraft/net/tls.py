@@ -5,7 +5,6 @@ New connections use the new certificate; open connections are not affected. Inva
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -35,6 +34,7 @@ from hraft.net.certificates import (
 from hraft.net.pem import PEM_FILE_BYTES
 from hraft.net.secrets import stamp_of_file
 from hraft.net.tls_errors import CERTIFICATE_ERRORS, EXPIRED, explain, is_rejected_handshake
+from hraft.operating_system.network import socket_error_text
 
 #: How often a node checks whether the certificate files have changed, and whether a certificate expires soon.
 CERTIFICATE_LOOK_SECONDS = 2.0
@@ -221,7 +221,7 @@ def objection_in_handshake(credentials: CertificateAndKey, usage: x509.ObjectIde
 def explain_error(error: BaseException | None) -> str:
     """Return an explanation of a connection error, or the message of any other error."""
     if isinstance(error, ConnectError) and error.osError:
-        return os.strerror(error.osError).lower()
+        return socket_error_text(error.osError).lower()
     if isinstance(error, ConnectionDone | ConnectionLost):
         return "closed by the other side"
     message = _openssl_message(error)

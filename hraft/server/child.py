@@ -10,16 +10,13 @@ import os
 import runpy
 import sys
 from contextlib import suppress
-from threading import Event, Thread
+from threading import Thread
 
-_LOOK_SECONDS = 0.2
+from hraft.operating_system.processes import wait_for_end_of_parent
 
 
 def _end_with(parent_id: int) -> None:
-    # A pipe would stay open in the forked children of the parent. PR_SET_PDEATHSIG exists only on Linux, and already fires when
-    # the thread that started this process ends.
-    while os.getppid() == parent_id:
-        Event().wait(_LOOK_SECONDS)
+    wait_for_end_of_parent(parent_id)
     with suppress(OSError):
         os.write(2, b"hraft: stopped because the parent process has ended\n")
     # A node loses nothing in a crash. An orderly stop could hang, and no process is left to kill it then.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
@@ -11,6 +10,7 @@ from pathlib import Path, PurePosixPath
 import msgspec
 
 from hraft import limits
+from hraft.operating_system.processes import memory_limits_bytes
 
 _MIB = 1024 * 1024
 #: A follower that receives a snapshot has two stores. The third share is for what the allocator cannot return.
@@ -53,13 +53,7 @@ class MemoryShares(msgspec.Struct, frozen=True):
 
 def memory_limit_bytes(root: Path = Path("/")) -> int:
     """Return the lowest limit of the machine, the control groups and the process. `root` contains proc and sys."""
-    found = [sys.maxsize, *_cgroup_limits(root)]
-    with suppress(AttributeError, ValueError, OSError):
-        found.append(os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"))
-    with suppress(ImportError):
-        import resource
-
-        found += [resource.getrlimit(kind)[0] for kind in (resource.RLIMIT_AS, resource.RLIMIT_DATA)]
+    found = [sys.maxsize, *_cgroup_limits(root), *memory_limits_bytes()]
     return min(limit for limit in found if limit > 0)
 
 

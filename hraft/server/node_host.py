@@ -16,9 +16,10 @@ from twisted.internet.defer import Deferred, DeferredLock
 from twisted.logger import LogLevel, globalLogBeginner
 
 from hraft import limits
+from hraft.operating_system.processes import allow_files
 from hraft.server.log_format import TEXT, log_observer_factory
 from hraft.server.options import parse_options
-from hraft.server.process import allow_files, end_at_once
+from hraft.server.process import end_at_once
 from hraft.server.service import HraftService
 
 

@@ -5,16 +5,14 @@ from __future__ import annotations
 import json
 import os
 import re
-import signal
 import site
 import subprocess
-import sys
 import time
 from pathlib import Path
 from typing import IO
 
 from hraft.errors import HraftError
-from hraft.operating_system import require_posix
+from hraft.operating_system.processes import resume, start_python
 
 #: How long a node may take to start on a busy machine.
 START_TIMEOUT_SECONDS = 60.0
@@ -107,16 +105,13 @@ class NodeProcess:
 
 def _python(module: list[str], log: IO[bytes], stdin: int) -> subprocess.Popen[bytes]:
     """Start a module in a new process, which ends with this one."""
-    require_posix("a node")
     environment = dict(os.environ)
     # The package may be a checkout that is not installed. Python searches PYTHONPATH before its own library, so site-packages
     # must not be in it: old backports there, such as `dataclasses`, would replace the real modules.
     root = Path(__file__).resolve().parent.parent.parent
     if root not in [Path(each).resolve() for each in (*site.getsitepackages(), site.getusersitepackages())]:
         environment["PYTHONPATH"] = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(root)]))
-    command = [sys.executable, "-m", "hraft.server.child", str(os.getpid()), *module]
-    # In a session of its own, the process does not receive the Ctrl-C that is meant for its parent.
-    return subprocess.Popen(command, stdin=stdin, stdout=log, stderr=log, env=environment, start_new_session=True)
+    return start_python(["-m", "hraft.server.child", str(os.getpid()), *module], environment, stdin=stdin, stdout=log, stderr=log)
 
 
 class NodeHost:
@@ -138,7 +133,7 @@ class NodeHost:
     def release(self, process: subprocess.Popen[bytes]) -> None:
         """Stop the node of this process, which may be one of its own."""
         if process is self._process and process.poll() is None:
-            process.send_signal(signal.SIGCONT)  # A test may have suspended it.
+            resume(process)  # A test may have suspended it.
             self._send("[]")
         else:
             process.kill()
@@ -152,7 +147,7 @@ class NodeHost:
         try:
             self._process.stdin.write(line.encode() + b"\n")
             self._process.stdin.flush()
-        except BrokenPipeError:
+        except OSError:  # On Windows, a broken pipe is EINVAL.
             return False
         return True
 

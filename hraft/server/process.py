@@ -24,6 +24,9 @@ from twisted.python.runtime import seconds as wall_clock_seconds
 from zope.interface import implementer
 
 from hraft.errors import printable
+from hraft.operating_system import IS_LINUX
+from hraft.operating_system.files import O_BINARY
+from hraft.operating_system.processes import open_files_limit
 
 #: Which delay of the reactor counts as a stall, and which one is logged.
 STALL_SECONDS = 0.05
@@ -65,27 +68,7 @@ def use_monotonic_time(reactor: Any) -> None:
 
 def files_count(reactor: Any) -> int:
     """Return the number of files that this process may open and this reactor supports."""
-    try:
-        import resource
-    except ImportError:  # No POSIX, no such limit.
-        return _SELECT_FILES_COUNT
-    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    most = _SELECT_FILES_COUNT if isinstance(reactor, SelectReactor) else sys.maxsize
-    return most if soft == resource.RLIM_INFINITY else min(soft, most)
-
-
-def allow_files(wanted_count: int) -> None:
-    """Raise the limit of open files to `wanted_count`, or to the hard limit if that is lower."""
-    try:
-        import resource
-    except ImportError:
-        return
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    most = wanted_count if hard == resource.RLIM_INFINITY else min(hard, wanted_count)
-    if resource.RLIM_INFINITY != soft < most:
-        # A sandbox may forbid it. The number of HTTP connections then follows the lower limit.
-        with suppress(OSError, ValueError):
-            resource.setrlimit(resource.RLIMIT_NOFILE, (most, hard))
+    return min(open_files_limit(), _SELECT_FILES_COUNT if isinstance(reactor, SelectReactor) else sys.maxsize)
 
 
 def reload_on_hangup(reactor: Any, reload: Callable[[], object]) -> None:
@@ -116,7 +99,7 @@ def return_memory() -> None:
     heap, which becomes fragmented. And each thread gets its own heap, which takes 64 MiB of the address space, and whose free
     memory the others cannot use.
     """
-    if sys.platform.startswith("linux"):
+    if IS_LINUX:
         set_option = getattr(ctypes.CDLL(None), "mallopt", None)
         if set_option is not None:
             set_option(_MMAP_THRESHOLD, _OWN_PAGES_BYTES)
@@ -233,7 +216,7 @@ class LogFile(io.TextIOBase):
             return
         try:
             mode = stat.S_IMODE(os.fstat(self._descriptor).st_mode)  # A new file is as private as the old one.
-            opened = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, mode)
+            opened = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | O_BINARY, mode)
         except OSError as error:
             self._write_lines(f"hraft: cannot reopen the log file, continuing with the old one: {error}\n".encode())
             return

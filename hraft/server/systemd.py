@@ -36,7 +36,7 @@ class NotifySocket:
     def __init__(self, address: str) -> None:
         """Raises OSError or ValueError if the socket cannot be created."""
         self._address = "\0" + address[1:] if address.startswith("@") else address
-        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC)
+        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._socket.setblocking(False)
 
     def send(self, message: str) -> bool:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import errno
 import os
-import shlex
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from types import TracebackType
@@ -18,7 +17,15 @@ import msgspec
 
 from hraft.errors import StorageFailed, StorageFull
 from hraft.metrics import DiskCounters
-from hraft.operating_system import IS_POSIX, fsync
+from hraft.operating_system import shell
+from hraft.operating_system.files import (
+    O_NOFOLLOW,
+    disk_space,
+    fdatasync,
+    fsync,
+    fsync_directory,
+    posix_calls,
+)
 
 LOST_WHILE_RUNNING = "was deleted, moved or replaced while the node was running"
 
@@ -76,7 +83,7 @@ class LocalFile:
     def __init__(self, path: str, flags: int, counters: DiskCounters | None = None) -> None:
         self.path = path
         self._counters = counters
-        self._descriptor = os.open(path, flags | getattr(os, "O_BINARY", 0), 0o600)
+        self._descriptor = posix_calls.open(path, flags, 0o600)
 
     def size(self) -> int:
         return os.fstat(self._descriptor).st_size
@@ -87,7 +94,7 @@ class LocalFile:
     def read(self, offset: int, length: int) -> bytes:
         # One pread returns at most 2 GiB, and some file systems return fewer bytes than are available.
         parts = []
-        while length > 0 and (part := _pread(self._descriptor, min(length, 1 << 30), offset)):
+        while length > 0 and (part := posix_calls.pread(self._descriptor, min(length, 1 << 30), offset)):
             parts.append(part)
             offset += len(part)
             length -= len(part)
@@ -95,9 +102,9 @@ class LocalFile:
 
     def write(self, offset: int, data: bytes | memoryview) -> int:
         if self._counters is None:
-            return _pwrite(self._descriptor, data, offset)
+            return posix_calls.pwrite(self._descriptor, data, offset)
         try:
-            count = _pwrite(self._descriptor, data, offset)
+            count = posix_calls.pwrite(self._descriptor, data, offset)
         except OSError:
             self._counters.failed()
             raise
@@ -109,11 +116,11 @@ class LocalFile:
 
     def fdatasync(self) -> None:
         if self._counters is None:
-            _fdatasync(self._descriptor)
+            fdatasync(self._descriptor)
             return
         began_seconds = self._counters.seconds()
         try:
-            _fdatasync(self._descriptor)
+            fdatasync(self._descriptor)
         except OSError:
             self._counters.failed()
             raise
@@ -129,25 +136,6 @@ class LocalFile:
         self._descriptor = -1
 
 
-#: macOS has no fdatasync.
-_fdatasync = getattr(os, "fdatasync", fsync)
-
-
-# Windows has neither pread nor pwrite. There, only `hraft backup` uses a file, in one thread.
-def _pread(descriptor: int, length: int, offset: int) -> bytes:
-    if IS_POSIX:
-        return os.pread(descriptor, length, offset)
-    os.lseek(descriptor, offset, os.SEEK_SET)
-    return os.read(descriptor, length)
-
-
-def _pwrite(descriptor: int, data: bytes | memoryview, offset: int) -> int:
-    if IS_POSIX:
-        return os.pwrite(descriptor, data, offset)
-    os.lseek(descriptor, offset, os.SEEK_SET)
-    return os.write(descriptor, data)
-
-
 class LocalFileSystem:
     """The file system of the local machine. If `counters` is given, writes and syncs are counted."""
 
@@ -159,34 +147,28 @@ class LocalFileSystem:
             os.mkdir(path, 0o700)
 
     def listdir(self, path: str) -> list[str]:
-        return sorted(os.listdir(path))
+        return sorted(posix_calls.listdir(path))
 
     def create(self, path: str) -> File:
-        flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | getattr(os, "O_NOFOLLOW", 0)
+        flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | O_NOFOLLOW
         try:
             return LocalFile(path, flags, self._counters)
         except FileExistsError:
             # Do not reuse the existing file: if other users can write to the directory, it may be a link, or be open elsewhere.
-            os.remove(path)
+            posix_calls.remove(path)
             return LocalFile(path, flags, self._counters)
 
     def open(self, path: str) -> File:
         return LocalFile(path, os.O_RDWR, self._counters)
 
     def rename(self, old: str, new: str) -> None:
-        os.replace(old, new)
+        posix_calls.replace(old, new)
 
     def remove(self, path: str) -> None:
-        os.remove(path)
+        posix_calls.remove(path)
 
     def fsync_directory(self, path: str) -> None:
-        if not IS_POSIX:
-            return  # Windows cannot open a directory.
-        descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            fsync(descriptor)
-        finally:
-            os.close(descriptor)
+        fsync_directory(path)
 
 
 class MemoryFile:
@@ -309,11 +291,11 @@ def disk_use(path: str) -> DiskUse:
 
     Raises OSError if the file system reports no size, as some FUSE file systems do. This does not mean that the disk is full.
     """
-    found = os.statvfs(path)
-    if found.f_blocks == 0:
+    found = disk_space(path)
+    if found.total_bytes == 0:
         raise OSError(errno.ENOTSUP, "the file system does not report its size", path)
     log_bytes, snapshots_bytes = (_size_bytes(f"{path}/{name}") for name in ("log", "snapshots"))
-    return DiskUse(found.f_bavail * found.f_frsize, log_bytes, snapshots_bytes)
+    return DiskUse(found.free_bytes, log_bytes, snapshots_bytes)
 
 
 def _size_bytes(directory: str) -> int:
@@ -359,7 +341,7 @@ def after_a_loss(directory: str) -> str:
     return (
         "Keep this directory, and do not use an older copy of it. If you have moved a file, put it back. If the other members "
         "are a majority, run `hraft members replace` for this node, and start it with an empty data directory and --join. "
-        f"Otherwise, `hraft recover {shlex.quote(directory)}` shows what is left: docs/recovery.md#missing-files"
+        f"Otherwise, `hraft recover {shell.quote(directory)}` shows what is left: docs/recovery.md#missing-files"
     )
 
 
@@ -390,7 +372,7 @@ class FailStop:
         elif isinstance(error, FileNotFoundError):
             self._reason = (
                 f"{error.filename} {LOST_WHILE_RUNNING}. "
-                f"Run `hraft log verify {shlex.quote(self._directory)}`, or with its new path, before you start the node again"
+                f"Run `hraft log verify {shell.quote(self._directory)}`, or with its new path, before you start the node again"
             )
             if last_index := self._last_index():
                 self._reason += f": it must be valid up to entry {last_index}. A copy that ends earlier lacks acknowledged writes"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import resource
 from pathlib import Path
 
 import pytest
@@ -13,6 +12,7 @@ from hraft.server.memory_limit import MemoryShares, memory_limit_bytes
 from hraft.server.options import parse_options
 from hraft.server.service import HraftService
 from tests.support.held_thread import DeafReactor
+from tests.support.requirements import needs_posix
 
 MIB = 1024 * 1024
 NO_LIMIT_IN_V1 = 9223372036854771712
@@ -37,9 +37,13 @@ def test_the_limit_of_a_control_group(tmp_path, groups, files):
     assert MIB == memory_limit_bytes(tmp_path)
 
 
-@pytest.mark.parametrize("limited", [resource.RLIMIT_AS, resource.RLIMIT_DATA, None])
+@needs_posix
+@pytest.mark.parametrize("limited", ["RLIMIT_AS", "RLIMIT_DATA", None])
 def test_the_limits_of_the_process_and_the_machine(tmp_path, monkeypatch, limited):
     """Without any other limit, the machine has one."""
+    import resource
+
+    limited = limited and getattr(resource, limited)
     monkeypatch.setattr(resource, "getrlimit", lambda kind: (MIB if kind == limited else resource.RLIM_INFINITY,) * 2)
     monkeypatch.setattr("os.sysconf", {"SC_PHYS_PAGES": 1024, "SC_PAGE_SIZE": 4096}.get)
     assert (4 * MIB if limited is None else MIB) == memory_limit_bytes(tmp_path)

@@ -85,7 +85,7 @@ class LocalTests(TestCase):
         tally = DiskCounters(lambda: now[0])
         file = LocalFileSystem(tally).create(f"{self.path}/file")
         file.write(0, b"12345")
-        with patch("hraft.storage.files._fdatasync", lambda descriptor: now.append(now.pop() + 0.02)):
+        with patch("hraft.storage.files.fdatasync", lambda descriptor: now.append(now.pop() + 0.02)):
             file.fdatasync()
         self.assertEqual((5, 1, 0.02, 0), (tally.written_bytes, tally.syncs.count, tally.syncs.sum, tally.errors_count))
         with patch("os.pwrite", side_effect=OSError(28, "full")), self.assertRaises(OSError):

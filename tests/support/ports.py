@@ -5,13 +5,16 @@ The port of a stopped node is free, but must not be given to another test or cha
 
 from __future__ import annotations
 
-import fcntl
 import os
 import random
 import socket
 import tempfile
 from functools import cache
 from pathlib import Path
+
+from hraft.operating_system import IS_POSIX
+from hraft.operating_system.files import lock_for_process, user_id
+from hraft.operating_system.network import allow_restart
 
 #: Below the range of ports for outgoing connections.
 PORTS = range(20_000, 30_000)
@@ -37,7 +40,11 @@ def _claim(port: int) -> bool:
     if port in _claimed:
         return False
     try:
-        fcntl.lockf(_claims(), fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
+        os.lseek(_claims(), port, os.SEEK_SET)
+        if IS_POSIX:
+            os.lockf(_claims(), os.F_TLOCK, 1)
+        else:
+            lock_for_process(_claims())
     except OSError:
         return False
     _claimed.add(port)
@@ -47,7 +54,7 @@ def _claim(port: int) -> bool:
 @cache
 def _claims() -> int:
     """An empty file in which the lock of byte n reserves port n."""
-    path = Path(tempfile.gettempdir(), f"hraft-ports-{os.getuid()}")
+    path = Path(tempfile.gettempdir(), f"hraft-ports-{user_id()}")
     return os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
 
 
@@ -55,7 +62,7 @@ def _is_free(port: int) -> bool:
     try:
         for family, host in ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET, "0.0.0.0"), (socket.AF_INET6, "::")):
             with socket.socket(family) as probe:
-                probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                allow_restart(probe)
                 probe.bind((host, port))
     except OSError:
         return False

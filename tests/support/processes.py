@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import hraft
+from hraft.operating_system import IS_POSIX
 from tests.support.forked_twist import ForkedTwist
 from tests.support.ports import free_ports
 
@@ -156,7 +157,7 @@ class Node:
 
     def kill(self) -> None:
         """Send SIGKILL, and wait for the end."""
-        self.send_signal(signal.SIGKILL)
+        self.send_signal(signal.SIGKILL if IS_POSIX else signal.SIGTERM)  # On Windows, that cannot be handled either.
         self.wait_for_exit()
 
     def terminate(self, seconds: float = PATIENCE_SECONDS) -> int:

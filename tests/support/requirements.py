@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import sys
 from collections.abc import Generator
 from importlib.util import find_spec
 
@@ -34,6 +35,10 @@ def needs_program(name: str, package: str = "") -> pytest.MarkDecorator:
 def needs_library(name: str, extra: str = "integration") -> pytest.MarkDecorator:
     """Return the mark for a module that is installed with an extra of hraft."""
     return needs(name, find_spec(name), f'pip install -e ".[{extra}]"')
+
+
+needs_linux = needs("linux", sys.platform == "linux", "it uses /proc, or something else that only Linux has")
+needs_posix = needs("posix", os.name == "posix", "it uses signals, forks, modes, links or a shell, as Linux and macOS have them")
 
 
 def _refuse_undeclared_skip(report: pytest.TestReport | pytest.CollectReport) -> None:

@@ -3,22 +3,24 @@
 from __future__ import annotations
 
 import os
-import select
-import shlex
 import shutil
 import signal
 import socket
 import sys
+import time
 from contextlib import ExitStack
 from pathlib import Path
+from queue import SimpleQueue
 from tempfile import TemporaryDirectory
-from typing import Any, NoReturn
+from threading import Thread
+from typing import NoReturn
 
 import click
 
 from hraft.cli.session import terminating_signals
 from hraft.errors import HraftError, printable
-from hraft.operating_system import require_posix
+from hraft.operating_system import shell
+from hraft.operating_system.processes import allow_reading_in_background
 from hraft.server.node_process import NodeProcess
 
 NODES_COUNT = 3
@@ -37,7 +39,6 @@ def dev(directory: Path | None) -> None:
     Their data and logs are in DIRECTORY. Without it, they are in a temporary directory, which is deleted at the end.
     """
     try:
-        require_posix("a node")
         _run(directory)
     except HraftError as error:
         raise click.ClickException(str(error)) from error
@@ -47,8 +48,7 @@ def _run(directory: Path | None) -> None:
     for number in terminating_signals():
         if signal.getsignal(number) == signal.SIG_DFL:  # Ignored signals stay ignored, as `nohup` requires.
             signal.signal(number, _exit)
-    # Otherwise, reading from the terminal in the background would suspend this process.
-    signal.signal(signal.SIGTTIN, signal.SIG_IGN)
+    allow_reading_in_background()
     with ExitStack() as stack:
         if directory is None:
             directory = Path(stack.enter_context(TemporaryDirectory(prefix="hraft-dev-")))
@@ -114,10 +114,11 @@ def _explain(nodes: list[NodeProcess]) -> None:
     for node in nodes:
         click.echo(f"  {node.directory.name}  {node.url}  (process {node.pid})")
     activation, hraft = _how_to_call()
+    commands = shell.sequence(f"{hraft} put greeting hello", f"{hraft} get greeting", f"{hraft} status")
     click.echo(
         f"\nIn another terminal:\n{activation}"
-        f"  export HRAFT_ENDPOINTS={','.join(node.url for node in nodes)}\n"
-        f"  {hraft} put greeting hello && {hraft} get greeting && {hraft} status\n\n"
+        f"  {shell.assignment('HRAFT_ENDPOINTS', ','.join(node.url for node in nodes))}\n"
+        f"  {commands}\n\n"
         "To kill a node, type its number and press Enter. Type it again to start the node.\n"
         "Press Ctrl-C to stop all nodes."
     )
@@ -125,23 +126,23 @@ def _explain(nodes: list[NodeProcess]) -> None:
 
 def _how_to_call() -> tuple[str, str]:
     """Return the line that a new shell needs before it finds this program, if any, and the command."""
-    programs, found = Path(sys.prefix, "bin"), shutil.which("hraft")
+    programs, found = Path(sys.prefix, shell.PROGRAMS_FOLDER), shutil.which("hraft")
     # pipx and uv put a link into a directory that all shells search.
     is_global = found is not None and Path(found).parent != programs and Path(found).resolve().parent == programs.resolve()
-    if not is_global and (programs / "activate").exists() and (programs / "hraft").exists():
-        return f"  . {printable(shlex.quote(str(programs / 'activate')))}\n", "hraft"
-    return "", "hraft" if found else f"{printable(shlex.quote(sys.executable))} -m hraft"
+    if not is_global and (programs / "activate").exists() and (programs / f"hraft{shell.PROGRAM_SUFFIX}").exists():
+        return f"  {printable(shell.activation(programs))}\n", "hraft"
+    return "", "hraft" if found else f"{printable(shell.program(sys.executable))} -m hraft"
 
 
 def _watch(nodes: list[NodeProcess]) -> NoReturn:
     """Kill and start nodes as the user types their numbers, and report nodes that have ended."""
     running = set(range(len(nodes)))
-    inputs: list[Any] = [] if sys.stdin is None else [sys.stdin]
+    typed = SimpleQueue[bytes]()
+    if sys.stdin is not None:
+        Thread(target=_read, args=(sys.stdin.fileno(), typed), daemon=True).start()
     while True:
-        typed = _read(inputs)
-        if typed == b"":
-            inputs = []  # The end of the input, for example of /dev/null.
-        for word in (typed or b"").split():
+        time.sleep(_LOOK_SECONDS)
+        for word in [] if typed.empty() else typed.get().split():
             number = int(word) if word.isdigit() else -1
             if number not in range(len(nodes)):
                 click.echo(f"Type a number from 0 to {len(nodes) - 1}.")
@@ -156,16 +157,18 @@ def _watch(nodes: list[NodeProcess]) -> NoReturn:
             click.echo(f"node{number} was killed. Type {number} and press Enter to start it again.")
 
 
-def _read(inputs: list[Any]) -> bytes | None:
-    """Wait for a moment, and return what the user has typed, b"" at the end of the input, or None."""
-    if not select.select(inputs, [], [], _LOOK_SECONDS)[0]:
-        return None
-    try:
-        return os.read(sys.stdin.fileno(), 1024)
-    except OSError:
-        # In the background, the input belongs to the shell. After `fg`, it can be read again.
-        select.select([], [], [], _LOOK_SECONDS)
-        return None
+def _read(descriptor: int, typed: SimpleQueue[bytes]) -> None:
+    """Pass on what the user types, until the end of the input. On Windows, only a thread can wait for that."""
+    while True:
+        try:
+            data = os.read(descriptor, 1024)
+        except OSError:  # In the background, the input belongs to the shell. After `fg`, it can be read again.
+            time.sleep(_LOOK_SECONDS)
+            continue
+        if not data:
+            return
+        typed.put(data)
+        time.sleep(_LOOK_SECONDS)  # An endless input must not fill the memory.
 
 
 def _stop(nodes: list[NodeProcess]) -> None:

@@ -39,7 +39,10 @@ from hraft.net.certificates import (
     read_certificates,
 )
 from hraft.net.tls import objection_in_handshake
-from hraft.operating_system import IS_POSIX, fsync
+from hraft.operating_system.files import (
+    copy_owner,
+    fsync,
+)
 
 # --- authority --------------------------------------------------------------------------------------
 #
@@ -285,9 +288,9 @@ def _replace(contents: dict[Path, bytes]) -> None:
             descriptor, temporary = tempfile.mkstemp(".new", f"{os.path.basename(target)}.", os.path.dirname(target))
             with open(descriptor, "wb") as file:
                 written[temporary] = target
-                if IS_POSIX and os.path.exists(target):
+                if os.path.exists(target):
                     old = os.stat(target)
-                    os.chown(temporary, old.st_uid, old.st_gid)
+                    copy_owner(old, descriptor)
                     os.chmod(temporary, stat.S_IMODE(old.st_mode))
                 file.write(data)
                 file.flush()

@@ -15,6 +15,7 @@ import codecs
 import http.client
 import os
 import random
+import re
 import select
 import socket
 import ssl
@@ -453,6 +454,9 @@ def _has_ended(connection: http.client.HTTPConnection) -> bool:
 
 #: A timer of another library, such as gevent, can end a timeout this much too early.
 _EARLY_SECONDS = 0.002
+#: Clocks and timers can have steps of 16 ms. So the words of a socket's own timeout count for a longer time.
+_COARSE_SECONDS = 0.05
+_SOCKET_TIMEOUT = re.compile(r"(.*The (read|write|handshake) operation )?timed out")
 
 
 def _is_network_error(error: BaseException, expires_at: float) -> bool:
@@ -463,7 +467,8 @@ def _is_network_error(error: BaseException, expires_at: float) -> bool:
     """
     if isinstance(error, OSError) and error.errno is None and not isinstance(error, ssl.SSLError | http.client.HTTPException):
         # Errors of the operating system have a number. A timeout of a socket has none, and always the same class.
-        return type(error) is TimeoutError and monotonic_seconds() >= expires_at - _EARLY_SECONDS
+        early_seconds = _COARSE_SECONDS if _SOCKET_TIMEOUT.fullmatch(str(error)) else _EARLY_SECONDS
+        return type(error) is TimeoutError and monotonic_seconds() >= expires_at - early_seconds
     return isinstance(error, OSError | http.client.HTTPException)
 
 

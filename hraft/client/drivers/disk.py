@@ -5,41 +5,24 @@ from __future__ import annotations
 import errno
 import os
 import stat
-import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from time import monotonic, sleep
 
 from hraft.client.drivers.forks import delaying_forks
-from hraft.operating_system import fsync
-
-if sys.platform == "win32":
-    import msvcrt
-
-    def _try_lock(descriptor: int) -> None:
-        msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
-
-else:
-    try:
-        import fcntl
-    except ImportError:
-
-        def _try_lock(descriptor: int) -> None:
-            raise OSError(errno.ENOLCK, "this system has no file locks")
-
-    else:
-
-        def _try_lock(descriptor: int) -> None:
-            # A forked child would share a lock of `flock`, and keep it after its parent was killed.
-            fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-
+from hraft.operating_system.files import (
+    O_BINARY,
+    O_NOFOLLOW,
+    fsync,
+    lock_for_process,
+)
 
 #: How long a writer waits for another one, and a fork for a reader or a writer.
 PATIENCE_SECONDS = 1.0
 _LOOK_SECONDS = 0.005
 _MODE = 0o600
-_FLAGS = os.O_WRONLY | os.O_CREAT | getattr(os, "O_BINARY", 0) | getattr(os, "O_NOFOLLOW", 0)
+_FLAGS = os.O_WRONLY | os.O_CREAT | O_BINARY | O_NOFOLLOW
 #: A file lock belongs to a whole process, so its threads need another one. A child must not use those of its parent.
 _thread_locks: dict[tuple[int, str], threading.Lock] = {}
 
@@ -99,7 +82,7 @@ def _locked(path: str) -> Iterator[None]:
         with _created(path) as descriptor:
             while True:
                 try:
-                    _try_lock(descriptor)
+                    lock_for_process(descriptor)
                     break
                 except (BlockingIOError, PermissionError):
                     if monotonic() >= deadline:

@@ -6,7 +6,6 @@ event loop. There are three drivers: `asyncio`, `twisted`, and `blocking`, whose
 
 from __future__ import annotations
 
-import os
 import socket
 import sys
 import time
@@ -18,6 +17,8 @@ from typing import Any, Protocol, TypeAlias, TypeVar
 from hraft import limits
 from hraft.client.errors import ClientError
 from hraft.net.tls_errors import CERTIFICATE_ERRORS, explain, is_rejected_handshake
+from hraft.operating_system import CLOCK_WITH_SLEEP
+from hraft.operating_system.network import socket_error_text
 
 T = TypeVar("T")
 
@@ -30,10 +31,11 @@ LONGEST_WAIT_SECONDS = 86_400.0
 OWN_CONNECTION = ("Connection", "close")
 
 
-_CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", None)
-#: Returns the time of a monotonic clock. On Linux it includes the time for which the machine was suspended, as leases do.
+#: Returns the time of a monotonic clock. It includes the time for which the machine was suspended, as leases do.
 #: Each call of the client reads it a dozen times, and a partial is cheaper than a Python function.
-monotonic_seconds: Callable[[], float] = time.monotonic if _CLOCK is None else partial(time.clock_gettime, _CLOCK)
+monotonic_seconds: Callable[[], float] = (
+    time.monotonic if CLOCK_WITH_SLEEP is None else partial(time.clock_gettime, CLOCK_WITH_SLEEP)
+)
 
 
 class NoResponse(ClientError):
@@ -218,7 +220,7 @@ def reason_of(error: BaseException) -> str:
     if isinstance(error, socket.gaierror):
         return UNKNOWN_HOST
     if isinstance(error, OSError) and error.errno is not None and error.errno > 0:
-        return os.strerror(error.errno).lower()
+        return socket_error_text(error).lower()
     return message or type(error).__name__
 
 

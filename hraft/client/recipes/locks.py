@@ -28,6 +28,7 @@ from hraft.client.results import TxnResult
 from hraft.client.routing.scope import ABANDONED, Scope
 from hraft.client.transactions import Comparison, Fence, Operation, Put, Ttl, to_bytes, to_integer, to_seconds, to_text
 from hraft.lock_keys import LockHolder
+from hraft.operating_system.files import user_id
 
 T = TypeVar("T")
 
@@ -43,7 +44,7 @@ def this_program(description: str = "", program: str = "", now: Callable[[], flo
 
         user = getuser()
     except (KeyError, OSError, ImportError):  # In a container, the user may have no name.
-        user = str(os.getuid())
+        user = str(user_id())
     is_script = name not in ("", "-", "-c", "-m")
     return LockHolder(socket.gethostname(), user, name if is_script else "python", os.getpid(), now(), description)
 

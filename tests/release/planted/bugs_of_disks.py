@@ -302,7 +302,7 @@ DIRECTORY = (
         "D22a",
         "two processes can use the same directory",
         "storage/directory",
-        "fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)",
+        "lock_for_descriptor(lock)",
         "int(lock)",
         unseen=_ONE_CLUSTER,
     ),

@@ -122,7 +122,8 @@ class FilesTests(SynchronousTestCase):
     def limits_after(self, wanted_count: int, soft: int, hard: int) -> list[int]:
         """In a process of its own, for a hard limit that was lowered stays so."""
         code = (
-            "import resource, sys; from hraft.server.process import allow_files, files_count\n"
+            "import resource, sys; from hraft.server.process import files_count\n"
+            "from hraft.operating_system.processes import allow_files\n"
             "from twisted.internet.task import Clock\n"
             f"resource.setrlimit(resource.RLIMIT_NOFILE, ({soft}, {hard})); allow_files({wanted_count})\n"
             "print(files_count(Clock()), *resource.getrlimit(resource.RLIMIT_NOFILE))"

@@ -60,7 +60,7 @@ def simulated_machine():
         patch.setattr("hraft.server.service.Storage", partial(Storage, segment_bytes=SEGMENT_BYTES, padding_bytes=2000))
         # Only for speed: the routes take most of the time of a start, and no power fails here.
         patch.setattr("hraft.server.service.node_api", lambda *_, **__: None)
-        patch.setattr("hraft.storage.files._fdatasync", id)
+        patch.setattr("hraft.storage.files.fdatasync", id)
         patch.setattr("hraft.storage.files.fsync", id)
         yield
 

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from hraft.server.process import allow_files
+from hraft.operating_system.processes import allow_files
 from tests.support.processes import PATIENCE_SECONDS, Node, ProcessCluster, wait_until
 from tests.support.requirements import needs_program, require
 

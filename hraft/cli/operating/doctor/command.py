@@ -19,8 +19,6 @@ from hraft.cli.printing import shown
 from hraft.cli.reactor import run_in_reactor
 from hraft.cli.session import Session, pass_session
 from hraft.client.client import Client
-from hraft.errors import HraftError
-from hraft.operating_system import require_posix
 
 _WORDS = {Level.OK: "ok", Level.WARNING: "warning", Level.PROBLEM: "PROBLEM"}
 
@@ -49,10 +47,6 @@ def doctor(session: Session, directories: tuple[str, ...], quiet: bool, ignored:
     """
     nodes: dict[str, dict[str, Any]] = {}
     if directories:
-        try:
-            require_posix("a data directory")
-        except HraftError as error:
-            session.fail(error)
         findings = [finding for directory in directories for finding in findings_of_directory(directory, time.time)]
     else:
         findings, nodes = session.run(lambda client: _of_cluster(client, session, saved is not None), run_in_reactor)

@@ -14,6 +14,7 @@ from hraft.cli.operating.doctor.machines import LOW_DISK_BYTES
 from hraft.cli.printing import mebibytes
 from hraft.errors import DirectoryUnusable, HraftError, in_words
 from hraft.limits import DISK_RESERVE_BYTES, SNAPSHOT_ENTRIES_COUNT
+from hraft.operating_system.files import HAS_MODES, disk_space, user_id
 
 #
 # While a node uses the directory, the contents of its files are not checked, because they change.
@@ -44,11 +45,13 @@ def findings_of_directory(directory: str, wall: Callable[[], float], mounts: str
 
 
 def _rights(path: str) -> Iterator[Finding]:
+    if not HAS_MODES:
+        return
     found = os.stat(path)
     mode = stat.S_IMODE(found.st_mode)
     lock = f"{path}/lock"
     node_user_id = os.stat(lock).st_uid if os.path.exists(lock) else found.st_uid
-    if os.geteuid() not in (0, node_user_id):
+    if user_id() not in (0, node_user_id):
         advice = "run this command as the user of the node"
         yield Finding(Level.WARNING, "rights", path, seen="it belongs to another user", advice=advice)
     elif found.st_uid != node_user_id:
@@ -109,8 +112,8 @@ def _kind_of_file_system(path: str, mounts: str) -> str:
 
 
 def _room(path: str) -> Iterator[Finding]:
-    disk = os.statvfs(path)
-    free_bytes = disk.f_bavail * disk.f_frsize
+    disk = disk_space(path)
+    free_bytes = disk.free_bytes
     seen, advice = f"{mebibytes(free_bytes)} free", "free disk space: docs/errors.md#disk_full"
     if free_bytes <= DISK_RESERVE_BYTES:
         seen += f", writes are rejected below {mebibytes(DISK_RESERVE_BYTES)}"
@@ -119,7 +122,7 @@ def _room(path: str) -> Iterator[Finding]:
         yield Finding(Level.WARNING, "room", path, seen=seen, advice=advice)
     else:
         yield Finding(Level.OK, "room", path, seen=seen)
-    if disk.f_files and not disk.f_favail:
+    if not disk.has_free_inodes:
         yield Finding(Level.PROBLEM, "room", path, seen="cannot create files: no free inodes", advice="delete files on this disk")
 
 

@@ -1,0 +1,48 @@
+"""Commands that a user pastes: into a shell of POSIX, or on Windows into PowerShell from version 5 on."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from pathlib import Path
+
+from hraft.operating_system import IS_POSIX
+
+#: Where a virtual environment has its programs, and the end of their names.
+PROGRAMS_FOLDER, PROGRAM_SUFFIX = ("bin", "") if IS_POSIX else ("Scripts", ".exe")
+#: What a user presses to end the input.
+END_OF_INPUT = "Enter and Ctrl-D" if IS_POSIX else "Enter, Ctrl-Z and Enter"
+
+
+def quote(word: str) -> str:
+    """Return a word that the shell passes on unchanged."""
+    if IS_POSIX:
+        return shlex.quote(word)
+    return word if re.fullmatch(r"[A-Za-z/][\w/\\:.-]*|--?[a-z-]+|[1-9]\d*", word, re.ASCII) else _powershell_string(word)
+
+
+def _powershell_string(text: str) -> str:
+    return "'" + re.sub("['\u2018-\u201b]", r"\g<0>\g<0>", text) + "'"  # It takes typographic quotes for plain ones.
+
+
+def program(path: str) -> str:
+    """Return the beginning of a command that runs this file."""
+    return quote(path) if IS_POSIX else f"& {_powershell_string(path)}"
+
+
+def assignment(name: str, value: str) -> str:
+    """Return the command that sets a variable of the environment."""
+    return f"export {name}={quote(value)}" if IS_POSIX else f"$env:{name} = {_powershell_string(value)}"
+
+
+def sequence(*commands: str) -> str:
+    """Return one line with these commands. PowerShell goes on after an error."""
+    return (" && " if IS_POSIX else "; ").join(commands)
+
+
+def activation(programs: Path) -> str:
+    """Return the command after which the shell finds the programs of a virtual environment."""
+    if IS_POSIX:
+        return f". {quote(str(programs / 'activate'))}"
+    # By default, PowerShell refuses to run Activate.ps1.
+    return f"$env:PATH = {_powershell_string(str(programs))} + [IO.Path]::PathSeparator + $env:PATH"

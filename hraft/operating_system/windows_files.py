@@ -1,0 +1,93 @@
+"""Functions of `os` as storage needs them on Windows: threads share a file, which may be renamed or removed while it is open."""
+
+from __future__ import annotations
+
+import errno
+import msvcrt
+import os
+import sys
+import time
+from collections import defaultdict
+from contextlib import suppress
+from threading import Lock
+
+assert sys.platform == "win32"  # For the type checker.
+
+#: A removed file can keep its name until it is closed. So it first gets a name with this end.
+_REMOVED = ".hraft-removed"
+#: Virus scanners open new files for a moment, which prevents a renaming.
+_RETRY_SECONDS = (0.01, 0.03, 0.1, 0.3, 1.0)
+#: One for the position of each descriptor.
+_position_locks: defaultdict[int, Lock] = defaultdict(Lock)
+
+
+def open(path: str, flags: int, mode: int) -> int:  # noqa: A001
+    """Open an existing file, or with O_CREAT a new one. It has the access list of its directory, and not `mode`."""
+    import win32file
+
+    access = win32file.GENERIC_READ | (win32file.GENERIC_WRITE if flags & (os.O_RDWR | os.O_WRONLY) else 0)
+    sharing = win32file.FILE_SHARE_READ | win32file.FILE_SHARE_WRITE | win32file.FILE_SHARE_DELETE
+    creation = win32file.CREATE_NEW if flags & os.O_CREAT else win32file.OPEN_EXISTING
+    try:
+        handle = win32file.CreateFile(os.fspath(path), access, sharing, None, creation, 0, None)
+    except win32file.error as error:
+        raise OSError(0, error.strerror.rstrip("."), path, error.winerror) from None
+    return msvcrt.open_osfhandle(handle.Detach(), os.O_NOINHERIT)
+
+
+def pread(descriptor: int, length: int, offset: int) -> bytes:
+    with _position_locks[descriptor]:
+        os.lseek(descriptor, offset, os.SEEK_SET)
+        return os.read(descriptor, length)
+
+
+def pwrite(descriptor: int, data: bytes | memoryview, offset: int) -> int:
+    with _position_locks[descriptor]:
+        os.lseek(descriptor, offset, os.SEEK_SET)
+        return os.write(descriptor, data)
+
+
+def listdir(path: str) -> list[str]:
+    return [name for name in os.listdir(path) if not name.endswith(_REMOVED)]
+
+
+def replace(old: str, new: str) -> None:
+    """This is atomic unless `new` stays open."""
+    try:
+        _rename(old, new)
+    except PermissionError:
+        if not os.path.isfile(new):
+            raise
+        aside = _put_aside(new)
+        try:
+            _rename(old, new)
+        except OSError:
+            _rename(aside, new)
+            raise
+        os.remove(aside)
+
+
+def remove(path: str) -> None:
+    os.remove(_put_aside(path) if os.path.isfile(path) else path)
+
+
+def _put_aside(path: str) -> str:
+    aside = os.path.join(os.path.dirname(path), os.urandom(8).hex() + _REMOVED)
+    _rename(path, aside)
+    return aside
+
+
+def _rename(old: str, new: str) -> None:
+    for seconds in _RETRY_SECONDS:
+        with suppress(PermissionError):
+            return os.replace(old, new)
+        time.sleep(seconds)
+    return os.replace(old, new)
+
+
+def lock(descriptor: int) -> None:
+    """Lock a file until the descriptor is closed, or raise BlockingIOError."""
+    try:
+        msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
+    except OSError as error:  # Wine sets no number.
+        raise BlockingIOError(errno.EAGAIN, "the file is locked") from error

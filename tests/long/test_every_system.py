@@ -1,0 +1,149 @@
+"""Real nodes and commands, with nothing that only one operating system has. These also run under Wine."""
+
+import os
+import re
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+import pytest
+
+from hraft import BlockingClient
+from hraft.errors import DirectoryUnusable
+from hraft.operating_system import IS_POSIX
+from hraft.storage.directory import lock_directory
+from tests.support.ports import free_ports
+from tests.support.processes import PATIENCE_SECONDS, wait_until
+
+pytestmark = [pytest.mark.real_starts, pytest.mark.usefixtures("may_block")]
+
+
+def python(*words, code=0):
+    done = subprocess.run([sys.executable, *map(str, words)], input="", capture_output=True, text=True, timeout=120)
+    assert done.returncode == code, done.stdout + done.stderr
+    assert "Traceback" not in done.stderr
+    return done.stdout + done.stderr
+
+
+def hraft(*words, code=0):
+    return python("-m", "hraft", *words, code=code)
+
+
+def test_three_nodes_count_exactly_through_a_killed_leader_a_snapshot_and_a_restart(cluster):
+    nodes = cluster.start(3, "--snapshot-entries", "20", "--election-timeout", "1500")
+    with BlockingClient([node.http_address for node in nodes], deadline_seconds=120) as client, ThreadPoolExecutor(2) as pool:
+        leader = cluster.leader()
+        counts = [pool.submit(client.increment, "count") for _ in range(100)]
+        counts[30].result()
+        leader.kill()
+        assert sorted(count.result() for count in counts) == list(range(1, 101))
+        leader.start().wait_for_value("count", "100")
+        for node in nodes:
+            node.kill()
+        for node in nodes:
+            node.start()
+        assert client.increment("count") == 101
+    for node in nodes:
+        node.wait_for_value("count", "101")
+        assert "Traceback" not in node.log()
+        assert list((node.directory / "snapshots").glob("*.jsonl"))
+        assert node.log_of_process().count("power cut") == (not IS_POSIX)
+
+
+def test_a_node_has_its_directory_and_its_port_for_itself_until_an_orderly_stop(hraft_node, tmp_path):
+    for _ in ("in the process of the fixture", "in its own"):
+        assert "in use by another process" in hraft("log", "verify", hraft_node.directory, code=5)
+        hraft_node.stop()
+        assert "stopped" in hraft_node.log_path.read_bytes()[hraft_node._log_begin :].decode()
+        hraft("log", "verify", hraft_node.directory)
+        hraft_node.start()
+    taken = ["--haddr", hraft_node.url.removeprefix("http://"), "--raddr", "localhost:0"]
+    assert "another process uses this port" in hraft("serve", *taken, tmp_path / "other", code=1)
+
+
+def test_keys_and_values_arrive_as_they_are_passed(hraft_node):
+    with BlockingClient() as client:
+        for word in ("pa$$word", "*", "~/%PATH% Zoë"):
+            hraft("put", word, word)
+            assert client.get(word).text == word
+
+
+@pytest.mark.parametrize("command", [["lock", "job"], ["once", "job", "--every", "1h"]])
+def test_a_command_with_a_lock_runs_or_is_refused(hraft_node, command):
+    printed = hraft(*command, "--", sys.executable, "-c", "print(6 * 7)", code=0 if IS_POSIX else 2)
+    assert ("42" if IS_POSIX else "WSL") in printed
+
+
+REFUSED = """
+import asyncio, sys, hraft
+from twisted.internet import task
+
+async def ask(kind):
+    async with kind(sys.argv[1]) as client:
+        try:
+            await client.get("a")
+        except hraft.Unavailable as error:
+            print(error)
+
+try:
+    hraft.BlockingClient(sys.argv[1]).get("a")
+except hraft.Unavailable as error:
+    print(error)
+asyncio.run(ask(hraft.AsyncioClient))
+task.react(lambda _: ask(hraft.TwistedClient))
+"""
+
+
+def test_each_client_says_that_a_connection_was_refused():
+    lines = python("-c", REFUSED, f"localhost:{free_ports(1)[0]}").splitlines()
+    assert [line.rpartition(": ")[2] for line in lines if line.startswith("no node can be reached")] == ["connection refused"] * 3
+
+
+#: A test has no keyboard. So this raises the signal of Ctrl-C, or ends the process, when a file appears.
+DEV = """
+import os, signal, sys, threading, time
+from hraft.__main__ import main
+
+def wait():
+    while not os.path.exists("now"):
+        time.sleep(0.1)
+    %s
+
+threading.Thread(target=wait, daemon=True).start()
+main()
+"""
+
+
+def is_unlocked(directory):
+    with suppress(DirectoryUnusable):
+        os.close(lock_directory(directory, os.O_RDWR))
+        return True
+    return False
+
+
+@pytest.mark.parametrize(("end", "code"), [("signal.raise_signal(signal.SIGINT)", 0), ("os._exit(9)", 9)])
+def test_the_nodes_of_dev_end_with_it(tmp_path, end, code):
+    def read_until(words):
+        text = ""
+        while words not in text:
+            line = dev.stdout.readline()
+            assert line, text
+            text += line
+        return text
+
+    streams = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    with subprocess.Popen([sys.executable, "-c", DEV % end, "dev", "my data"], cwd=tmp_path, text=True, **streams) as dev:
+        try:
+            [endpoints] = re.findall(r"HRAFT_ENDPOINTS\W+([^'\s]+)", read_until("Ctrl-C"))
+            for words in () if code else ("node0 was killed", "node0 is running again"):
+                print("0", file=dev.stdin, flush=True)
+                read_until(words)
+                hraft("-e", endpoints, "put", "a", "1")
+            (tmp_path / "now").touch()
+            assert dev.wait(PATIENCE_SECONDS) == code
+        finally:
+            dev.kill()
+    for directory in (tmp_path / "my data" / f"node{number}" for number in range(3)):
+        wait_until(lambda directory=directory: is_unlocked(directory), "the node has ended")
+        assert ("parent process has ended" in directory.with_suffix(".log").read_text("utf-8")) == bool(code)
