@@ -2,10 +2,11 @@
 
 import os
 import re
+import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import closing, suppress
 
 import pytest
 
@@ -13,6 +14,7 @@ from hraft import BlockingClient
 from hraft.errors import DirectoryUnusable
 from hraft.operating_system import IS_POSIX
 from hraft.storage.directory import lock_directory
+from hraft.storage.files import LocalFileSystem, replace_file
 from tests.support.ports import free_ports
 from tests.support.processes import PATIENCE_SECONDS, wait_until
 
@@ -55,7 +57,8 @@ def test_a_node_has_its_directory_and_its_port_for_itself_until_an_orderly_stop(
     for _ in ("in the process of the fixture", "in its own"):
         assert "in use by another process" in hraft("log", "verify", hraft_node.directory, code=5)
         hraft_node.stop()
-        assert "stopped" in hraft_node.log_path.read_bytes()[hraft_node._log_begin :].decode()
+        assert hraft_node._process.returncode in (0, -signal.SIGTERM)
+        assert b"stopping" in hraft_node.log_path.read_bytes()[hraft_node._log_begin :]
         hraft("log", "verify", hraft_node.directory)
         hraft_node.start()
     taken = ["--haddr", hraft_node.url.removeprefix("http://"), "--raddr", "localhost:0"]
@@ -147,3 +150,17 @@ def test_the_nodes_of_dev_end_with_it(tmp_path, end, code):
     for directory in (tmp_path / "my data" / f"node{number}" for number in range(3)):
         wait_until(lambda directory=directory: is_unlocked(directory), "the node has ended")
         assert ("parent process has ended" in directory.with_suffix(".log").read_text("utf-8")) == bool(code)
+
+
+def test_threads_read_a_file_that_is_renamed_and_removed_while_it_is_open(tmp_path):
+    """Compaction does that to the files that a follower still gets."""
+    disk = LocalFileSystem()
+    with closing(disk.create(f"{tmp_path}/a")) as file, ThreadPoolExecutor(4) as pool:
+        file.write(0, bytes(range(256)))
+        disk.rename(f"{tmp_path}/a", f"{tmp_path}/b")
+        disk.remove(f"{tmp_path}/b")
+        assert disk.listdir(str(tmp_path)) == []
+        with closing(disk.create(f"{tmp_path}/b")):
+            replace_file(disk, str(tmp_path), "b", b"new")
+        assert b"".join(pool.map(lambda offset: file.read(offset % 256, 1), range(2560))) == bytes(range(256)) * 10
+    assert {path.name: path.read_bytes() for path in tmp_path.iterdir()} == {"b": b"new"}

@@ -17,7 +17,7 @@ GLANCE_LINES_COUNT = 8
 MACHINE_PATH = re.compile(r"/(home|root|work|Users|usr/local|opt)/|/tmp/(?!\.\.\.)")
 REAL_PROCESSES = ("tests/slow/process", "tests/long/process", "tests/release/integrations", "tests/support/processes.py")
 #: Code that waits outside of any reactor.
-OWN_THREADS = ("hraft/contrib/outages.py",)
+OWN_THREADS = ("hraft/contrib/outages.py", "hraft/cli/operating/dev.py", "hraft/operating_system/windows_files.py")
 #: Calls that block the reactor or make a run unrepeatable, and the folders that may use them.
 BANNED_CALLS = {
     "time.sleep": (*REAL_PROCESSES, *OWN_THREADS, "tests/release/chaos"),
@@ -162,3 +162,8 @@ def test_links_lead_to_headings() -> None:
         if not target.exists() or (anchor and anchor not in anchors(target))
     ]
     assert [] == dead
+
+
+def test_only_one_package_tests_the_name_of_the_system():
+    testing = {source.path for source in sources("hraft", "twisted") if re.search(r"\b(os\.name|sys\.platform)\b", source.text)}
+    assert {path.split("/")[1] for path in testing} == {"operating_system"}

@@ -1,14 +1,23 @@
-"""macOS, imitated by adding and removing what differs from Linux."""
+"""What Wine cannot show: macOS, and the timers of Windows. These tests imitate them."""
 
 from __future__ import annotations
 
 import errno
 import fcntl
 import os
+import resource
+import runpy
+import time
+from unittest.mock import Mock
 
 import pytest
+from twisted.internet import tcp
 
+from hraft import operating_system
+from hraft.client.drivers import blocking
+from hraft.net.sockets import enable_options, lose_after
 from hraft.operating_system.files import fsync
+from hraft.operating_system.processes import allow_files
 
 
 @pytest.mark.parametrize(("code", "expected"), [(0, []), (errno.ENOTSUP, ["plain"]), (errno.EIO, ["error"])])
@@ -29,3 +38,38 @@ def test_a_sync_on_macos_reaches_the_drive(code, expected, monkeypatch):
     except OSError:
         calls.append("error")
     assert ["full", *expected] == calls
+
+
+def test_macos_refuses_options_for_a_connection_that_was_reset():
+    transport = Mock(spec=tcp.Server, connected=True)
+    transport.setTcpNoDelay.side_effect = transport.getHandle().setsockopt.side_effect = OSError(errno.EINVAL, "reset")
+    enable_options(transport, "setTcpNoDelay")
+    lose_after(transport, 10)
+    assert transport.setTcpNoDelay.called and transport.getHandle().setsockopt.called
+
+
+def test_macos_allows_fewer_files_than_its_hard_limit(monkeypatch):
+    def set_limits(kind, wanted):
+        if wanted[0] > 10_240:
+            raise ValueError("current limit exceeds maximum limit")
+        limits[:] = wanted
+
+    limits = [256, resource.RLIM_INFINITY]
+    monkeypatch.setattr(resource, "getrlimit", lambda kind: limits)
+    monkeypatch.setattr(resource, "setrlimit", set_limits)
+    allow_files(65_536)
+    assert limits[0] == 8192
+
+
+def test_the_clock_of_leases_counts_the_sleep_of_a_mac(monkeypatch):
+    """By clock_gettime(3) of macOS, this one does. `time.monotonic` uses another."""
+    monkeypatch.setattr("sys.platform", "darwin")
+    assert runpy.run_path(operating_system.__file__)["CLOCK_WITH_SLEEP"] == time.CLOCK_MONOTONIC
+
+
+@pytest.mark.parametrize("text", ["timed out", "The read operation timed out", "the job has timed out"])
+def test_a_timeout_of_a_socket_may_be_early_by_the_steps_of_a_clock(monkeypatch, text):
+    """Before Python 3.13, they are 16 ms on Windows. Wine has finer ones."""
+    monkeypatch.setattr(blocking, "monotonic_seconds", lambda: 0.97)
+    assert blocking._is_network_error(TimeoutError(text), expires_at=1.0) == ("job" not in text)
+    assert not blocking._is_network_error(TimeoutError(text), expires_at=2.0)

@@ -209,6 +209,8 @@ def test_the_table_has_each_private_name_that_the_source_uses():
 
 
 def import_path(path):
+    if path.name == "windows_files.py":  # It cannot be imported here, and has no classes.
+        return type(sys)(path.stem)
     return import_module(".".join(path.with_suffix("").parts).removesuffix(".__init__"))
 
 
