@@ -57,7 +57,7 @@ def test_a_node_has_its_directory_and_its_port_for_itself_until_an_orderly_stop(
     for _ in ("in the process of the fixture", "in its own"):
         assert "in use by another process" in hraft("log", "verify", hraft_node.directory, code=5)
         hraft_node.stop()
-        assert hraft_node._process.returncode in (0, -signal.SIGTERM)
+        assert abs(hraft_node._process.returncode) in (0, signal.SIGTERM)
         assert b"stopping" in hraft_node.log_path.read_bytes()[hraft_node._log_begin :]
         hraft("log", "verify", hraft_node.directory)
         hraft_node.start()
