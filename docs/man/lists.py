@@ -48,7 +48,7 @@ VARIABLES = {
     },
 }
 #: These only say how wide the terminal is and where Python finds modules, or they are a part of another variable's meaning.
-_COMMON = {"COLUMNS", "PYTHONPATH", "TERM"}
+_COMMON = {"__PYVENV_LAUNCHER__", "COLUMNS", "PYTHONPATH", "TERM"}
 _VARIABLE = re.compile(r'\b(HRAFT_[A-Z_]*[A-Z])\b|environ(?:ment)?(?:\.get\(|\.pop\(|\[)"([A-Z_]+)"')
 
 

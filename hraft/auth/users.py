@@ -27,6 +27,7 @@ from hraft.operating_system.files import (
     copy_owner,
     fsync,
     fsync_directory,
+    permissions_of,
     user_id,
 )
 
@@ -140,7 +141,7 @@ def stamp_of(path: str) -> Stamp:
         found = os.stat(path)
     except OSError as error:
         raise BadUserFile(_unreadable(path, error)) from error
-    mode = stat.S_IMODE(found.st_mode)
+    mode = permissions_of(found)
     return Stamp(found.st_dev, found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns, mode, found.st_uid)
 
 

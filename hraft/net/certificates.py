@@ -52,11 +52,11 @@ def read_ordinary(path: str, most_bytes: int) -> tuple[bytes, os.stat_result]:
     Returns up to `most_bytes` + 1 bytes, so that the caller can detect a file that is too long. Other kinds of files are errors:
     a pipe would block until another process writes to it, and could not be read again.
     """
+    if os.path.isdir(path):  # Windows would only say that access is denied.
+        raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR))
     descriptor = os.open(path, os.O_RDONLY | O_NONBLOCK)
     with os.fdopen(descriptor, "rb", closefd=True) as file:
         found = os.fstat(descriptor)
-        if stat.S_ISDIR(found.st_mode):
-            raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR))
         if not stat.S_ISREG(found.st_mode):
             raise OSError(errno.EINVAL, "it is a pipe, a socket or a device; use a regular file")
         return file.read(most_bytes + 1), found

@@ -10,14 +10,19 @@ from hraft.operating_system import IS_POSIX
 
 #: Where a virtual environment has its programs, and the end of their names.
 PROGRAMS_FOLDER, PROGRAM_SUFFIX = ("bin", "") if IS_POSIX else ("Scripts", ".exe")
+#: Whether `> file` can damage all characters outside of ASCII, as it does before PowerShell 7.4.
+RECODES_OUTPUT = not IS_POSIX
 #: What a user presses to end the input.
 END_OF_INPUT = "Enter and Ctrl-D" if IS_POSIX else "Enter, Ctrl-Z and Enter"
 
 
 def quote(word: str) -> str:
-    """Return a word that the shell passes on unchanged."""
+    """Return a word that the shell passes on unchanged, without characters that a terminal would hide or obey."""
     if IS_POSIX:
-        return shlex.quote(word)
+        escaped = "".join(f"\\{byte:03o}" for byte in word.encode("utf-8", "surrogateescape"))
+        return shlex.quote(word) if word.isprintable() else f"$'{escaped}'"
+    if not word.isprintable():
+        return f"(-join [char[]]({','.join(map(str, memoryview(word.encode('utf-16-le', 'surrogatepass')).cast('H')))}))"
     return word if re.fullmatch(r"[A-Za-z/][\w/\\:.-]*|--?[a-z-]+|[1-9]\d*", word, re.ASCII) else _powershell_string(word)
 
 

@@ -31,7 +31,8 @@ def open(path: str, flags: int, mode: int) -> int:  # noqa: A001
     try:
         handle = win32file.CreateFile(os.fspath(path), access, sharing, None, creation, 0, None)
     except win32file.error as error:
-        raise OSError(0, error.strerror.rstrip("."), path, error.winerror) from None
+        number = OSError(0, "", None, error.winerror).errno
+        raise OSError(number, error.strerror if number == errno.EINVAL else os.strerror(number), path) from None
     return msvcrt.open_osfhandle(handle.Detach(), os.O_NOINHERIT)
 
 

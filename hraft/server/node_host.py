@@ -16,6 +16,7 @@ from twisted.internet.defer import Deferred, DeferredLock
 from twisted.logger import LogLevel, globalLogBeginner
 
 from hraft import limits
+from hraft.operating_system.files import O_BINARY
 from hraft.operating_system.processes import allow_files
 from hraft.server.log_format import TEXT, log_observer_factory
 from hraft.server.options import parse_options
@@ -42,7 +43,7 @@ class _Host:
         if not words:
             return
         log_path, *options = words
-        log = os.open(log_path, os.O_WRONLY | os.O_APPEND | os.O_CREAT)
+        log = os.open(log_path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | O_BINARY)
         for number in (1, 2):
             os.dup2(log, number)
         os.close(log)

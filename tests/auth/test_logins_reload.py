@@ -18,6 +18,7 @@ from hraft.auth.users import hash_token, line_of
 from hraft.errors import BadUserFile, LoginNeeded
 from hraft.kv.users import User
 from hraft.net.certificates import is_anothers
+from tests.support.requirements import needs_posix
 
 ADA = User("ada", "admin", tokens=(hash_token("token-1"),))
 BOB = User("bob", "admin", tokens=(hash_token("token-2"),))
@@ -117,6 +118,7 @@ def test_missing_file_keeps_the_users(tmp_path: Path, logged: list[LogEvent]) ->
 
 
 @pytest.mark.scenario("O21")
+@needs_posix
 def test_o21_an_unusable_file_is_reported_until_it_is_corrected(tmp_path: Path) -> None:
     """Only the log would know otherwise that removed users still have access, and that the next start fails."""
     edited = Edited(tmp_path / "users", ADA)
@@ -167,6 +169,7 @@ def test_a_file_is_read_when_it_is_complete(tmp_path: Path) -> None:
     assert (True, False) == (edited.knows(b"token-1"), edited.knows(b"token-2"))
 
 
+@needs_posix
 def test_file_that_others_can_write_is_not_loaded(tmp_path: Path, logged: list[LogEvent]) -> None:
     """So others must not be able to; that they can read it is reported."""
     edited = Edited(tmp_path / "users", ADA)
@@ -180,6 +183,7 @@ def test_file_that_others_can_write_is_not_loaded(tmp_path: Path, logged: list[L
     assert any("other users of this machine can read it" in event.get("reason", "") for event in logged)
 
 
+@needs_posix
 def test_the_file_must_belong_to_root_or_the_user_of_the_node(tmp_path: Path, logged: list[LogEvent]) -> None:
     """It belongs to root or to the user of the node, as with ssh: its owner can become an admin."""
     with patch("os.geteuid", return_value=1000):
@@ -190,6 +194,7 @@ def test_the_file_must_belong_to_root_or_the_user_of_the_node(tmp_path: Path, lo
         assert count == sum("another user" in event["log_format"] for event in logged)
 
 
+@needs_posix
 def test_a_bad_file_at_the_start(tmp_path: Path) -> None:
     """Such a node would reject all users, or accept all."""
     for data, mode, reason in ((b"{}", 0o600, "line 1"), (line_of(ADA), 0o622, "other users of this machine can write to it")):

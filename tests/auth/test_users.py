@@ -10,7 +10,8 @@ import pytest
 from hraft.auth.users import edit_users, hash_password, hash_token, is_password, line_of, new_token, parse_users, read_users
 from hraft.errors import BadUserFile
 from hraft.kv.users import Rule, User, password_parts
-from tests.support.requirements import needs
+from hraft.operating_system.files import user_id
+from tests.support.requirements import needs, needs_linux, needs_posix
 
 TOKEN = hash_token("t")
 PASSWORD = hash_password(b"secret", log_n=10)
@@ -80,6 +81,7 @@ def test_hashes_are_salted_and_match_only_their_password() -> None:
 
 
 @pytest.mark.scenario("O11")
+@needs_posix
 def test_o11_written_for_its_owner_alone(tmp_path: Path) -> None:
     """With any umask, and any earlier mode."""
     path = str(tmp_path / "users")
@@ -112,6 +114,7 @@ def test_without_users_a_comment_remains(tmp_path: Path) -> None:
     assert b"# hraft users, format 1\n" == path.read_bytes()
 
 
+@needs_linux
 def test_names_are_synced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A removed user could return after a power failure."""
     synced = []
@@ -129,6 +132,7 @@ def test_a_mistake_changes_nothing(tmp_path: Path) -> None:
     assert (b"{\n", ["users"]) == (path.read_bytes(), os.listdir(tmp_path))
 
 
+@needs_posix
 def test_a_link_stays_one(tmp_path: Path) -> None:
     """A node that reads the file under its own path would never hear of a change that was made under the link's."""
     path, link = tmp_path / "users", tmp_path / "link"
@@ -138,7 +142,8 @@ def test_a_link_stays_one(tmp_path: Path) -> None:
     assert (True, ["ada"]) == (link.is_symlink(), list(read_users(str(path))))
 
 
-@needs("root", os.geteuid() == 0, "only root can make files of other users")
+@needs("root", user_id() == 0, "only root can make files of other users")
+@needs_posix
 def test_planted_files_are_not_reused(tmp_path: Path) -> None:
     """Where all users can write, another user may have put an admin of theirs into the file, or a link under its name."""
     tmp_path.chmod(0o1777)

@@ -24,6 +24,7 @@ from hraft.cli import main
 from hraft.cli.printing import Printing
 from hraft.client.results import DeleteResult, PutResult
 from tests.cli.cli_doubles import PAIR, DoubleClient, DoubleSession, run
+from tests.support.requirements import needs_posix
 
 #: Ctrl-C while the command is being imported: at the first import of what it is made of.
 INTERRUPTED = """
@@ -43,12 +44,14 @@ main()
 class InterruptTests(TestCase):
     """Ctrl-C is an answer, not a defect."""
 
+    @needs_posix
     def test_an_interrupt_during_imports_is_silent(self) -> None:
         """Half a second in which Python would print the imports that it was in the middle of."""
         restored = "import signal; signal.signal(signal.SIGINT, signal.default_int_handler)\n"
         done = subprocess.run([sys.executable, "-c", restored + INTERRUPTED], capture_output=True, timeout=120)
         self.assertEqual((-signal.SIGINT, b"", b""), (done.returncode, done.stdout, done.stderr))
 
+    @needs_posix
     def test_an_ignored_interrupt_stays_ignored(self) -> None:
         """As in the background of a shell script: it stays so."""
         ignored = "import signal; signal.signal(signal.SIGINT, signal.SIG_IGN)\n"

@@ -10,6 +10,7 @@ import pytest
 
 from hraft.cli.printing import Printing, field, shortened, shown
 from tests.cli.cli_doubles import DoubleClient, Terminal, run
+from tests.support.requirements import needs_posix
 
 
 class TextTests(TestCase):
@@ -63,6 +64,7 @@ def test_json_on_a_terminal_stays_json() -> None:
     assert out.getvalue().replace("\n", "").isprintable()
 
 
+@needs_posix
 def test_errors_do_not_control_a_terminal() -> None:
     """They quote arguments, names of files, and what nodes have answered."""
     for words in (["lock", "a", "\x9b31m"], ["get", "--\x9b31m"], ["\x9b31m"], ["txn", "\x9b31m"], ["log", "cat", "\x9b31m"]):

@@ -6,6 +6,7 @@ import click
 import pytest
 
 from hraft.cli.processes import check_program, start_program
+from tests.support.requirements import needs_posix
 
 
 @pytest.fixture
@@ -27,6 +28,7 @@ def script(tmp_path):
         (b"#! /no/such/shell -e\n", 0o755, "its interpreter '/no/such/shell' does not exist"),
     ],
 )
+@needs_posix
 def test_the_error_names_the_cause(script, content, mode, reason):
     with pytest.raises(click.UsageError, match=reason):
         check_program((script(content, mode),))
@@ -38,6 +40,7 @@ def test_a_directory_is_no_program(tmp_path):
 
 
 @pytest.mark.parametrize("first_line", [b"", b"#!/bin/sh\n", b"#!\n"])
+@needs_posix
 def test_a_script_runs_with_its_arguments(script, tmp_path, monkeypatch, first_line):
     script(first_line + b'echo "$1"\n')
     monkeypatch.setenv("PATH", str(tmp_path))
@@ -45,6 +48,7 @@ def test_a_script_runs_with_its_arguments(script, tmp_path, monkeypatch, first_l
     assert b"a b\n" == start_program(subprocess.check_output, ("job", "a b"))
 
 
+@needs_posix
 def test_a_program_for_another_machine_is_not_given_to_the_shell(script):
     with pytest.raises(OSError, match="Exec format error"):
         start_program(subprocess.check_output, (script(b"\x7fELF\0\0\n"),))

@@ -17,6 +17,7 @@ import pytest
 from hraft import BlockingClient, Put, Refused, Unavailable, limits
 from hraft.client.routing.sessions import _Session
 from hraft.testing import NodeProcess
+from tests.support.requirements import needs_posix
 
 
 @pytest.fixture(scope="module")
@@ -72,6 +73,7 @@ for kind in (TimeLimitExceeded, JobTimeout, TimeoutError, OSError, RuntimeError,
 """
 
 
+@needs_posix
 def test_exceptions_of_signal_handlers_reach_the_program() -> None:
     """Celery and RQ end a task in this way when its time is over. The client must not take it for an error of the network."""
     ended = subprocess.run([sys.executable, "-c", TIME_LIMITS], capture_output=True, text=True, check=False)
@@ -99,7 +101,7 @@ def _raise_time_limit(*_: object) -> None:
 
 def test_systems_without_poll(endpoint: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Windows has no `select.poll`, and eventlet removes it. Connections are used again all the same."""
-    monkeypatch.delattr(select, "poll")
+    monkeypatch.delattr(select, "poll", raising=False)
 
     def script() -> None:
         with BlockingClient(endpoint) as client:

@@ -17,6 +17,7 @@ from hraft.net.addresses import parse_address
 from hraft.server.join_client import ask_over_http
 from tests.client.client_cases import ClientTestCase, client_on
 from tests.support.fake_cluster import Response
+from tests.support.requirements import needs_posix
 
 TOKEN = Credentials.of_token("token-1")
 
@@ -162,6 +163,7 @@ class ChangedFileTests(ClientTestCase):
         self.fails(LoginNeeded, self.client.get("a"))
         self.assertEqual(["old", "new"], self.sent_tokens())
 
+    @needs_posix
     def test_nothing_is_repeated_without_a_new_token(self):
         self.valid = "new"
         for damage in (lambda: None, lambda: self.path.write_text(""), self.path.unlink, lambda: os.mkfifo(self.path)):
@@ -199,6 +201,7 @@ class TestCredentialsFromFiles:
         path.write_text("open:sesame")
         assert [Credentials.of_password("ada", "open:sesame")] * 2 == [each._read_again() for each in found]
 
+    @needs_posix
     def test_a_descriptor_is_not_read_again(self, path):
         """Its number may belong to another file by then."""
         with path.open() as file:

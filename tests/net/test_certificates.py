@@ -14,6 +14,7 @@ from hraft.cli.security.certs import Made
 from hraft.errors import CertificateUnusable
 from hraft.net.certificates import CLIENT, SERVER, CertificateFiles, load, objection_to_host
 from tests.support import certificates
+from tests.support.requirements import needs_posix
 
 BOTH = (SERVER, CLIENT)
 #: While what was made for today is valid.
@@ -106,7 +107,7 @@ class FileTests(TestCase):
         found = load(CertificateFiles(self.file("chain", data), self.made.key, certificates.ca()), BOTH, NOW, True)
         self.assertEqual((self.made.expires_at, 2), (found.expires_at, len(found.chain)))
         [warning] = found.warnings
-        self.assertRegex(warning, "^--cert .*/chain also contains a certificate of CN=node.*, which has expired")
+        self.assertRegex(warning, "^--cert .*chain also contains a certificate of CN=node.*, which has expired")
 
     @pytest.mark.filterwarnings("error")
     def test_an_old_authority(self) -> None:
@@ -141,6 +142,7 @@ class FileTests(TestCase):
         message = self.refused(self.made.certificate, self.made.key, certificates.ca("other"), one_authority=True)
         self.assertIn(f"it was not issued by --cacert {certificates.ca('other')}", message)
 
+    @needs_posix
     def test_endless_files_are_not_read(self) -> None:
         """Nor a device or a pipe: a node would wait for its writer, and could not read it again."""
         self.assertIn("longer than", self.refused(self.file("long", b"x" * 1_100_000), self.made.key))
@@ -151,6 +153,7 @@ class FileTests(TestCase):
             self.refused(self.made.certificate, str(self.folder / "pipe")),
         )
 
+    @needs_posix
     def test_key_that_all_users_can_read_is_a_warning(self) -> None:
         """It works, and should not be so."""
         key = self.file("open", Path(self.made.key).read_bytes())

@@ -84,7 +84,7 @@ def test_the_last_authority_of_the_clients_counts(tmp_path):
 
 @pytest.mark.parametrize(("days", "name"), [({"root_days": 5}, "root"), ({"intermediate_days": 5}, "between")])
 def test_the_error_at_the_start_names_the_expired_authority(tmp_path, days, name):
-    with pytest.raises(CertificateUnusable, match=f"it needs the authority CN={name} in /.*, which expired at 2"):
+    with pytest.raises(CertificateUnusable, match=f"it needs the authority CN={name} in .+, which expired at 2"):
         Hierarchy(tmp_path, **days).of_peers(days_later=6)
 
 

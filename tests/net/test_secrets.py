@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import re
 import sys
 from collections.abc import Callable
 from contextlib import nullcontext
@@ -15,6 +16,8 @@ from hraft.errors import BadUserFile, CertificateUnusable, HraftError
 from hraft.net import certificates
 from hraft.net.certificates import CertificateFiles, load
 from hraft.net.secrets import is_in_quotes, read_secret, visible
+from hraft.operating_system import IS_POSIX
+from tests.support.requirements import needs_posix
 
 
 @pytest.fixture
@@ -86,7 +89,8 @@ def test_o11_a_secret_instead_of_its_file_is_not_shown(tmp_path: Path) -> None:
         with pytest.raises(BadUserFile, match=r"^--token-file: there is no such file; pass the name of a file") as refused:
             read_secret(path, "--token-file")
         assert "tulip" not in str(refused.value)
-    with pytest.raises(BadUserFile, match=f"^--token-file {tmp_path} cannot be read: Is a directory"):
+    reason = "Is a directory" if IS_POSIX else "Permission denied"
+    with pytest.raises(BadUserFile, match=f"^--token-file {re.escape(str(tmp_path))} cannot be read: {reason}"):
         read_secret(str(tmp_path), "--token-file")
     with pytest.raises(CertificateUnusable, match=r"^--raft-secret: there is no such file"):
         load(CertificateFiles(secret=str(tmp_path / "0123456789abcdef")), (), 0)
@@ -105,6 +109,7 @@ def test_a_raft_secret_is_used_as_it_is(saved: Callable[[bytes], str]) -> None:
 
 
 @pytest.mark.parametrize("mode", [0o400, 0o600, 0o440, 0o640, 0o644, 0o660, 0o602])
+@needs_posix
 def test_one_rule_for_permissions(saved, mode):
     """A group may read a secret, as in a volume of Kubernetes. Others may not, and only the owner may write."""
     path = saved(b"s" * 64)

@@ -19,6 +19,7 @@ from hraft.errors import BadAddress, PortUnusable
 from hraft.net.addresses import Address, Endpoint, parse_listening
 from hraft.net.sockets import ACCEPTED_CONNECTIONS_COUNT, host_endpoint, listen
 from tests.support.ports import free_row
+from tests.support.requirements import needs_posix
 
 
 class ListenTests(SynchronousTestCase):
@@ -54,6 +55,7 @@ class ListenTests(SynchronousTestCase):
         self.assertEqual({listener.port}, {port.getHost().port for port in ports})
         self.assertGreater(listener.port, 0)
 
+    @needs_posix
     def test_many_connections_are_accepted_in_several_turns(self) -> None:
         """Or all that were accepted before it would look silent: they are read between two turns only."""
 
@@ -85,7 +87,7 @@ class ListenTests(SynchronousTestCase):
         with socket.create_server(("127.0.0.1", 0)) as taken:
             port = taken.getsockname()[1]
             for where in (f"localhost:{port}", f":{port}", f"127.0.0.1:{port}", f"tcp:{port}"):
-                with self.assertRaisesRegex(PortUnusable, f"cannot listen on {where}: .*in use"):
+                with self.assertRaisesRegex(PortUnusable, f"cannot listen on {where}: .*(in use|WinError 10048)"):
                     listen(reactor, parse_listening(where), Factory())
 
     def test_unusable_addresses(self) -> None:

@@ -14,7 +14,7 @@ from hraft.net.certificates import CLIENT, HOST, SERVER, CertificateFiles
 from hraft.net.tls import LiveCertificates
 from tests.net.tls_doubles import Ends
 from tests.support import certificates
-from tests.support.requirements import needs_program
+from tests.support.requirements import needs_posix, needs_program
 
 
 def of_node(certificate: str | None = None, key: str | None = None, secret: str | None = None) -> LiveCertificates:
@@ -126,6 +126,7 @@ def test_a_new_secret_needs_no_restart(tmp_path: Path) -> None:
     assert connect(one, two.client_context, HOST)[0]
 
 
+@needs_posix
 def test_unusable_secrets(tmp_path: Path) -> None:
     """Other users may read it, or it is easy to guess. The message does not contain the secret."""
     for path, words in (

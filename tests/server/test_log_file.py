@@ -12,6 +12,7 @@ from threading import Event
 import pytest
 
 from hraft.server.process import LOG_BACKLOG_LINES_COUNT, LogFile
+from tests.support.requirements import needs_linux, needs_posix
 
 #: Only a defect takes so long.
 PATIENCE_SECONDS = 60.0
@@ -89,6 +90,7 @@ def test_a_pipe_that_another_process_made_non_blocking(pipe: Pipe) -> None:
     assert pipe.read(len(line)) == line
 
 
+@needs_linux
 def test_log_continues_when_the_disk_has_free_space(tmp_path: Path) -> None:
     """A full disk costs lines, not the log: it goes on when there is room, and says what is missing."""
     with open("/dev/full", "w") as full, open(tmp_path / "log", "a") as later:
@@ -102,6 +104,7 @@ def test_log_continues_when_the_disk_has_free_space(tmp_path: Path) -> None:
     assert expected == (tmp_path / "log").read_text()
 
 
+@needs_posix
 def test_reopen_after_logrotate(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Lines written before it are in the old file and all others in the new one, also if the working directory has changed."""
     monkeypatch.chdir(tmp_path)
@@ -118,6 +121,7 @@ def test_reopen_after_logrotate(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     assert ("old\nbetween\n", "new\n") == ((tmp_path / "log.1").read_text(), (tmp_path / "log").read_text())
 
 
+@needs_posix
 def test_old_file_is_kept_if_reopening_fails(tmp_path: Path) -> None:
     """The old file is better than none, and it says so."""
     (tmp_path / "logs").mkdir()

@@ -16,6 +16,7 @@ from twisted.python.failure import Failure
 import hraft
 from hraft.server.log_format import log_observer_factory
 from hraft.testing import NodeProcess
+from tests.support.requirements import needs_posix
 
 SECONDS = 1_700_000_000.25
 
@@ -92,6 +93,7 @@ def test_the_first_start(hraft_node: NodeProcess) -> None:
     assert lines[-1].endswith(f"listening on {hraft_node.url}")
 
 
+@needs_posix
 def test_a_terminal() -> None:
     """There, the last line also says how to stop the node."""
     keyboard, terminal = os.openpty()

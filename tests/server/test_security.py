@@ -31,6 +31,7 @@ from hraft.server.security import ACCESS_CHECK_SECONDS, Access
 from hraft.web.guard import Hosts
 from hraft.web.permissions import READER
 from tests.support.held_thread import DeafReactor
+from tests.support.requirements import needs_posix
 
 ADA = User("ada", "write", tokens=(hash_token("ada"),))
 
@@ -238,6 +239,7 @@ class TestClusterUsers:
         assert [[LoginsBusy]] * FAILED_LOGINS_OF_USER_COUNT + [[TooManyLogins]] == waiting
 
 
+@needs_posix
 def test_unusable_user_file_is_an_alarm(tmp_path: Path) -> None:
     """Removed users keep their access, and the next start fails."""
     users = tmp_path / "users"

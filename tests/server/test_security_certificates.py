@@ -23,6 +23,7 @@ from hraft.server.security import Access, NodeCertificates
 from hraft.server.service import HraftService
 from tests.support import certificates
 from tests.support.options import parse
+from tests.support.requirements import needs_posix
 
 
 def http(made: Made) -> tuple[str, ...]:
@@ -60,6 +61,7 @@ class OptionTests(TestCase):
         files = parse("--cert", "a", "--key", "~/b", "data").http_certificates
         self.assertEqual((str(Path("a").resolve()), str(Path.home() / "b")), (files.certificate, files.key))
 
+    @needs_posix
     def test_which_connections_use_tls(self) -> None:
         """--cacert or --raft-secret protects connections between nodes; the secret has priority."""
         pair = ("--cert", "/c", "--key", "/k")

@@ -22,6 +22,7 @@ from hraft.storage.files import LocalFileSystem
 from tests.support.held_thread import DeafReactor
 from tests.support.node_clusters import Outcome, set_command
 from tests.support.options import parse
+from tests.support.requirements import needs_posix
 from tests.support.simulated_thread import SimulatedThread
 
 
@@ -136,6 +137,7 @@ def test_stop_while_checking_join_is_no_failure(tmp_path: Path) -> None:
     assert halted == []
 
 
+@needs_posix
 def test_a_node_warns_if_it_may_open_few_files(monkeypatch):
     for count, is_warned in ((1023, True), (1024, False)):
         monkeypatch.setattr("hraft.server.service.files_count", lambda _, count=count: count)

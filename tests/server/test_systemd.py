@@ -10,6 +10,7 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from hraft.server.systemd import LOOK_SECONDS, Condition, NotifySocket, Supervision, supervision
+from tests.support.requirements import needs_linux
 
 WAITING = Condition(False, True, "waits")
 STARTED = Condition(True, True, "follows")
@@ -91,6 +92,7 @@ class NotificationTests(SynchronousTestCase):
         self.assertEqual([], self.clock.getDelayedCalls())
 
 
+@needs_linux
 class EnvironmentTests(SynchronousTestCase):
     """What systemd says by environment variables, and a real socket."""
 

@@ -18,6 +18,7 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.plugin import getPlugins
 from twisted.python.runtime import seconds as wall_clock_seconds
 
+from hraft.operating_system import IS_POSIX
 from hraft.server.service import HraftService
 from hraft.server.tap import Options, makeService
 from hraft.storage.directory import DataDirectory, Identity
@@ -32,9 +33,10 @@ PORTS = (
 @pytest.fixture(autouse=True)
 def _restored_signals() -> Iterator[None]:
     """A node's process handles SIGHUP; the process of the tests must not keep that."""
-    handler = signal.getsignal(signal.SIGHUP)
+    handlers = {signal.SIGHUP: signal.getsignal(signal.SIGHUP)} if IS_POSIX else {}
     yield
-    signal.signal(signal.SIGHUP, handler)
+    for number, handler in handlers.items():
+        signal.signal(number, handler)
 
 
 def made(reactor: Any, *arguments: str) -> Any:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import re
 import shutil
 import stat
 import subprocess
@@ -18,6 +19,7 @@ import pytest
 from msgspec.structs import replace
 
 from hraft.errors import DirectoryUnusable, FormatUnknown, LogCorrupted, StorageFailed
+from hraft.operating_system.files import HAS_MODES
 from hraft.simulation.machine.disk import PowerCut, SimulatedDisk
 from hraft.storage.directory import DataDirectory, Identity, read_identity, write_identity
 from hraft.storage.files import LocalFileSystem
@@ -94,10 +96,12 @@ class DirectoryTests(TestCase):
     def test_a_restart_finds_the_identity_of_the_directory(self) -> None:
         """The directory is for its owner alone, and a restart finds whose it is."""
         directory = self.opened("anybody")
-        self.assertEqual((None, 0o700, 0o600), (directory.identity, self.mode(), self.mode("lock")))
+        self.assertIsNone(directory.identity)
+        if HAS_MODES:
+            self.assertEqual((0o700, 0o600), (self.mode(), self.mode("lock")))
         directory.remember(WHO)
         directory.remember(WHO)
-        self.assertEqual((WHO, 0o600), (directory.identity, self.mode("node.json")))
+        self.assertEqual((WHO, 0o600 if HAS_MODES else 0o666), (directory.identity, self.mode("node.json")))
         directory.close()
         directory.close()
         self.assertEqual(WHO, self.opened(WHO.node_id).identity)
@@ -118,7 +122,7 @@ class DirectoryTests(TestCase):
     def test_a_directory_has_one_user_at_a_time(self) -> None:
         """A second user of the directory is refused with its path; it is free when the first is gone, also by kill -9."""
         first = self.opened()
-        with self.assertRaisesRegex(DirectoryUnusable, f"{self.path} is in use by another process"):
+        with self.assertRaisesRegex(DirectoryUnusable, f"{re.escape(str(self.path))} is in use by another process"):
             self.opened()
         first.close()
         program = (
@@ -132,7 +136,7 @@ class DirectoryTests(TestCase):
             cwd=Path(__file__).resolve().parents[2],
         )
         with process:
-            self.assertEqual(b"open\n", process.stdout.readline())  # type: ignore[union-attr]
+            self.assertEqual(b"open", process.stdout.readline().strip())  # type: ignore[union-attr]
             with self.assertRaisesRegex(DirectoryUnusable, "in use"):
                 self.opened()
             process.kill()
@@ -141,12 +145,12 @@ class DirectoryTests(TestCase):
     def test_paths_that_cannot_be_a_data_directory_are_refused(self) -> None:
         """What cannot be a data directory is refused in words that name it."""
         self.path.write_text("")
-        with self.assertRaisesRegex(DirectoryUnusable, f"{self.path} is not a directory"):
+        with self.assertRaisesRegex(DirectoryUnusable, f"{re.escape(str(self.path))} is not a directory"):
             self.opened()
         self.path.unlink()
         self.path.mkdir()
         (self.path / "lock").mkdir()
-        with self.assertRaisesRegex(DirectoryUnusable, f"{self.path} cannot be used as a data directory"):
+        with self.assertRaisesRegex(DirectoryUnusable, f"{re.escape(str(self.path))} cannot be used as a data directory"):
             self.opened()
 
     @pytest.mark.scenario("D19")

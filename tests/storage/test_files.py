@@ -15,10 +15,12 @@ import pytest
 
 from hraft.errors import StorageFailed
 from hraft.metrics import DiskCounters
+from hraft.operating_system.files import HAS_MODES, posix_calls
 from hraft.storage.files import FailStop, LocalFileSystem, disk_use
 from hraft.storage.log import SEGMENT_PADDING_BYTES
 from hraft.storage.storage import Storage
 from tests.storage.storage_samples import CLUSTER, STORY, essence, expected, lines, snapshot
+from tests.support.requirements import needs_posix
 
 
 class LocalTests(TestCase):
@@ -39,7 +41,7 @@ class LocalTests(TestCase):
             step(storage)
         storage.close()
         self.assertEqual(expected(len(STORY)), essence(self.started().recover()))
-        for path in self.path.rglob("*"):
+        for path in self.path.rglob("*") if HAS_MODES else ():
             self.assertEqual(0o700 if path.is_dir() else 0o600, stat.S_IMODE(path.stat().st_mode), path)
 
     def test_a_clean_stop_removes_the_padding(self) -> None:
@@ -52,6 +54,7 @@ class LocalTests(TestCase):
         storage.close()
         self.assertEqual(2, segment.read_bytes().count(b"\n"))
 
+    @needs_posix
     def test_all_files_are_closed(self) -> None:
         """Each file that is opened is closed, refusals included."""
         before = len(os.listdir("/dev/fd"))
@@ -68,13 +71,16 @@ class LocalTests(TestCase):
         self.assertEqual(before, len(os.listdir("/dev/fd")))
 
     def test_disk_use_has_the_size_of_the_files_and_the_free_space(self) -> None:
-        """Both directories' files, and the room left; a file system without a size is no full disk, but one that is silent."""
+        """Both directories' files, and the room left."""
         for name, size_bytes in (("log/a", 5), ("log/b", 7), ("snapshots/c", 11)):
             (self.path / name).parent.mkdir(exist_ok=True)
             (self.path / name).write_bytes(b"x" * size_bytes)
         use = disk_use(str(self.path))
         self.assertEqual((12, 11), (use.log_bytes, use.snapshots_bytes))
         self.assertGreater(use.free_bytes, 0)
+
+    @needs_posix
+    def test_a_file_system_without_a_size_is_not_full(self) -> None:
         silent = os.statvfs_result((4096, 4096, 0, 0, 0, 0, 0, 0, 0, 255))
         with patch("os.statvfs", return_value=silent), self.assertRaisesRegex(OSError, "does not report its size"):
             disk_use(str(self.path))
@@ -88,7 +94,7 @@ class LocalTests(TestCase):
         with patch("hraft.storage.files.fdatasync", lambda descriptor: now.append(now.pop() + 0.02)):
             file.fdatasync()
         self.assertEqual((5, 1, 0.02, 0), (tally.written_bytes, tally.syncs.count, tally.syncs.sum, tally.errors_count))
-        with patch("os.pwrite", side_effect=OSError(28, "full")), self.assertRaises(OSError):
+        with patch.object(posix_calls, "pwrite", side_effect=OSError(28, "full")), self.assertRaises(OSError):
             file.write(5, b"6")
         self.assertEqual((5, 1), (tally.written_bytes, tally.errors_count))
         file.close()
@@ -106,8 +112,11 @@ class LocalTests(TestCase):
         file = file_system.open(f"{self.path}/file")
         self.assertEqual(b"0123", file.read(0, 100))
         file.close()
+
+    @needs_posix
+    def test_a_missing_directory_cannot_be_synced(self) -> None:
         with self.assertRaises(FileNotFoundError):
-            file_system.fsync_directory(f"{self.path}/none")
+            LocalFileSystem().fsync_directory(f"{self.path}/none")
 
 
 def test_an_error_without_a_file_name_names_the_directory():

@@ -38,7 +38,7 @@ def needs_library(name: str, extra: str = "integration") -> pytest.MarkDecorator
 
 
 needs_linux = needs("linux", sys.platform == "linux", "it uses /proc, or something else that only Linux has")
-needs_posix = needs("posix", os.name == "posix", "it uses signals, forks, modes, links or a shell, as Linux and macOS have them")
+needs_posix = needs("posix", os.name == "posix", "it uses signals, forks, modes, paths or a shell as Linux and macOS have them")
 
 
 def _refuse_undeclared_skip(report: pytest.TestReport | pytest.CollectReport) -> None:

@@ -26,6 +26,7 @@ def powershell(monkeypatch, tmp_path):
 
 def test_words_stay_text(powershell):
     words = ["web/", "C:\\a b", "it's", "it\u2019s", "$HOME", "a,b", "a;b", "@a", "`n", "(1)", "010", "-a.b", "--prune", "#", "&"]
+    words.append("a\n\x1b\U0001f600")
     arguments = ["-c", "import json, sys; print(json.dumps(sys.argv[1:]))", *words]
     assert json.loads(powershell(" ".join([shell.program(sys.executable), *map(shell.quote, arguments)]))) == words
 

@@ -102,7 +102,7 @@ def _write(session: Session, directory: Path, files: Iterable[tuple[str, str]], 
     if kept and not is_forced:
         raise HraftError(f"{', '.join(kept)} differ from those of this version; nothing was written. --force replaces them")
     for path, text in changed:
-        path.write_text(text, "utf-8")
+        path.write_bytes(text.encode())
         if session.printing.is_json:
             session.printing.document({"written": str(path)})
         else:

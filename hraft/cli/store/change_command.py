@@ -6,6 +6,7 @@ import logging
 import math
 import os
 import subprocess
+import sys
 from collections.abc import Mapping, Sequence
 from threading import TIMEOUT_MAX, Condition, Thread
 
@@ -169,7 +170,11 @@ class ChangeCommand:
         """Start the command. Raises OSError, and ValueError if the key cannot be in the environment."""
         if event is None:
             return self._start({})
-        variables = {_KEY: os.fsdecode(event.key), _TYPE: event.kind, _REVISION: str(event.mod_revision)}
+        variables = {
+            _KEY: event.key.decode(sys.getfilesystemencoding(), "surrogateescape"),
+            _TYPE: event.kind,
+            _REVISION: str(event.mod_revision),
+        }
         if event.record is None:
             return self._start(variables)
         try:

@@ -6,27 +6,20 @@ They go to stderr, and are left out with --json, where scripts read that, too.
 from __future__ import annotations
 
 import os
-import shlex
 from collections.abc import Collection, Iterator
 
 import click
 
 from hraft.cli.printing import complain
-from hraft.cli.session import Session, bytes_of
-
-
-def _word(text: str) -> str:
-    """Quote text for a shell, without characters that a terminal would hide or obey."""
-    if text.isprintable():
-        return shlex.quote(text)
-    return "$'" + "".join(f"\\{byte:03o}" for byte in bytes_of(text)) + "'"
+from hraft.cli.session import Session
+from hraft.operating_system.shell import quote
 
 
 def hint_at_prefix(session: Session, text: str, command: str, is_key: bool = False) -> None:
     """Suggest `command` with a prefix if `text` looks like a pattern, or like a folder although it `is_key`."""
     if not session.printing.is_json and ("*" in text or (is_key and text.endswith(("/", ":")))):
-        reason = "* is not a wildcard" if "*" in text else f"{_word(text)} is a single key"
-        complain(f"hraft: {reason}; for all keys with a prefix, use: hraft {command} {_word(text.partition('*')[0])}")
+        reason = "* is not a wildcard" if "*" in text else f"{quote(text)} is a single key"
+        complain(f"hraft: {reason}; for all keys with a prefix, use: hraft {command} {quote(text.partition('*')[0])}")
 
 
 def can_be_pruned(prefix: str) -> bool:
@@ -41,8 +34,8 @@ def hint_at_undo(session: Session, prefix: str, keys: Collection[bytes], revisio
     if not can_be_pruned(prefix):
         prefix = max(prefix, _common_folder(keys), key=len)
     hraft, file = " ".join(["hraft", *_connection_options(session)]), f"before-{revision}.json"
-    option = f" --prefix {_word(prefix)}" if prefix else ""
-    scope = f"with the prefix {_word(prefix)}" if prefix else "of the whole store"
+    option = f" --prefix {quote(prefix)}" if prefix else ""
+    scope = f"with the prefix {quote(prefix)}" if prefix else "of the whole store"
     prune, rest = (" --prune", "") if can_be_pruned(prefix) else ("", " (new keys stay until you delete them)")
     complain(f"hraft: to undo this import and all later changes of the keys {scope}{rest}:")
     complain(f"  {hraft} export{option} --revision {revision} > {file}")
@@ -64,4 +57,4 @@ def _connection_options(session: Session) -> Iterator[str]:
             # The variable may have been set for one command only, and the next one must not change another cluster.
             is_other_cluster = option.name == "endpoints" and value != option.default
             if is_other_cluster or value != os.environ.get(option.envvar, option.default):
-                yield f"{option.opts[0]} {_word(value)}"
+                yield f"{option.opts[0]} {quote(value)}"

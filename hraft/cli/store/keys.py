@@ -22,6 +22,7 @@ from hraft.client.results import Change, Event, KeyValue
 from hraft.client.wire.messages import Request
 from hraft.errors import HraftError
 from hraft.kv.json_input import check_names, in_utf8
+from hraft.operating_system import shell
 
 LEVELS = click.Choice(["linearizable", "lease", "stale"])
 level_option = click.option(
@@ -40,7 +41,7 @@ def read_input(file: IO[bytes]) -> bytes:
     """Read a file or stdin to its end."""
     try:
         if file.isatty():
-            click.echo("Type the data, then press Enter and Ctrl-D.", err=True)
+            click.echo(f"Type the data, then press {shell.END_OF_INPUT}.", err=True)
         return file.read()
     except OSError as error:
         name = "stdin" if file is sys.stdin.buffer else file.name

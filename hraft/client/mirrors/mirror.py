@@ -44,7 +44,7 @@ class Mirror(Follower, Mapping[str, KeyValue]):
     no node responds, it keeps its content; see `age_seconds`. It can be iterated while changes arrive: an iteration, and each
     result of `items()` and `values()`, has the content of one moment.
 
-    Names are the keys without the prefix, as text. Bytes that are not UTF-8 are escaped as in file names (`os.fsdecode`).
+    Names are the keys without the prefix, as text. Bytes that are not UTF-8 are escaped with `surrogateescape`.
     """
 
     def __getitem__(self, name: str) -> KeyValue:

@@ -16,9 +16,11 @@ import pytest
 from hraft.client.errors import Unavailable
 from hraft.client.results import ClusterView
 from hraft.kv.store import KeyValueStore
+from hraft.operating_system.files import posix_calls
 from hraft.raft.types import Configuration, Snapshot
 from hraft.storage.snapshots import encode
 from tests.cli.cli_doubles import run
+from tests.support.requirements import needs_posix
 
 SNAPSHOT = Snapshot(17, 4, Configuration(voters={"n1": "h:1"}))
 WHOLE = b"".join(encode(SNAPSHOT, "c1", KeyValueStore().snapshot()))
@@ -109,12 +111,13 @@ def test_a_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def pwrite(*_: object) -> int:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
-    monkeypatch.setattr(os, "pwrite", pwrite)
+    monkeypatch.setattr(posix_calls, "pwrite", pwrite)
     result, _ = run(BackupClient(WHOLE), "backup", str(tmp_path / "b"))
-    expected = f"hraft: {tmp_path}/b.writing: No space left on device; free disk space, or use another path\n"
+    expected = f"hraft: {tmp_path / 'b.writing'}: No space left on device; free disk space, or use another path\n"
     assert (5, expected) == (result.exit_code, result.stderr)
 
 
+@needs_posix
 def test_planted_files_are_not_reused(tmp_path: Path) -> None:
     """Another user who can write to the directory must neither read the backup nor have it overwrite another file."""
     (tmp_path / "precious").write_bytes(b"precious")
@@ -140,6 +143,7 @@ def test_a_backup_to_stdout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
     assert [] == os.listdir(tmp_path)
 
 
+@needs_posix
 def test_a_backup_to_a_pipe(tmp_path: Path) -> None:
     """What `>(gzip)` is to a program: it cannot be renamed or read again."""
     os.mkfifo(tmp_path / "pipe")
@@ -197,5 +201,5 @@ def test_backups_that_cannot_be_restored(tmp_path: Path, data: bytes, reason: st
     (tmp_path / "b").write_bytes(data)
     result, _ = run(None, "restore", str(tmp_path / "b"), str(tmp_path / "new"))
     assert (1, 1, ["b"]) == (result.exit_code, result.stderr.count("\n"), os.listdir(tmp_path))
-    assert result.stderr.startswith(f"hraft: {tmp_path}/b")
+    assert result.stderr.startswith(f"hraft: {tmp_path / 'b'}")
     assert reason in result.stderr

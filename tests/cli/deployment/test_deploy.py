@@ -11,6 +11,7 @@ import pytest
 import hraft.cli.deployment.deploy
 from hraft.cli.deployment.kubernetes import MANIFEST, RESTORE_MANIFEST
 from tests.cli.cli_doubles import run
+from tests.support.requirements import needs_posix
 
 
 def deploy(*words: str, code: int = 0) -> str:
@@ -33,6 +34,7 @@ def install(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 @pytest.mark.parametrize(("name", "program"), [("srv", "{}/srv/bin/hraft"), ("50% of it", '"{}/50%% of it/bin/hraft"')])
+@needs_posix
 def test_the_unit_starts_this_installation(name: str, program: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The command need not be beside the interpreter. Spaces and percent signs have a meaning in units."""
     install(tmp_path / name, monkeypatch)
@@ -44,6 +46,7 @@ def test_the_unit_starts_this_installation(name: str, program: str, tmp_path: Pa
 
 
 @pytest.mark.parametrize("fault", ["environment", "interpreter", "source", "no command"])
+@needs_posix
 def test_an_installation_that_the_unit_cannot_run(fault: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The sandbox of the unit hides home directories, so the node would not start. The message names the path."""
     programs = install(tmp_path / ("home" if fault == "environment" else "srv"), monkeypatch)

@@ -14,6 +14,7 @@ from hraft.cli import processes
 from hraft.cli.locking import locks
 from hraft.client.transactions import Fence
 from tests.cli.cli_doubles import run
+from tests.support.requirements import needs_posix
 
 
 class HeldLock:
@@ -32,6 +33,7 @@ class HeldLock:
         pass
 
 
+@needs_posix
 def test_keys_belong_to_the_command_from_its_start(monkeypatch: pytest.MonkeyPatch) -> None:
     """The command may print and be interrupted or stopped before the call that starts it has returned."""
     is_running: list[Callable[[], bool]] = []

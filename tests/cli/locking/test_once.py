@@ -8,6 +8,7 @@ import pytest
 
 from hraft.cli.locking.once import present_period
 from tests.cli.cli_doubles import run
+from tests.support.requirements import needs_posix
 
 
 @pytest.mark.parametrize(
@@ -43,6 +44,7 @@ def test_the_period_is_the_beginning_of_the_interval(every, expected):
         (("a", "--period", "1", "no-such-program"), "not found"),
     ],
 )
+@needs_posix
 def test_wrong_arguments(words, advice):
     """They are refused before any request, with the way out."""
     result, _ = run(None, "once", *words)

@@ -25,6 +25,7 @@ from hraft.storage.directory import DataDirectory
 from tests.cli.cli_doubles import DoubleCaller, run
 from tests.cli.offline_samples import Made
 from tests.support.doctor_doubles import METRICS, NAMES, Nodes, member, status, view
+from tests.support.requirements import needs_posix
 
 NOW = 1_800_000_000.0
 
@@ -292,6 +293,7 @@ def test_a_healthy_directory(directory: Path) -> None:
     assert before == sorted(directory.rglob("*"))
 
 
+@needs_posix
 def test_a_directory_that_others_may_read(directory: Path) -> None:
     """All keys and values are in it."""
     os.chmod(directory, 0o755)
@@ -313,6 +315,7 @@ def rights_of(directory: Path, monkeypatch: pytest.MonkeyPatch, *, owner_id: int
         return next(finding for finding in findings_of_directory(str(directory), lambda: 0.0) if finding.check == "rights")
 
 
+@needs_posix
 def test_the_directory_of_another_user_is_to_be_checked_as_that_user(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     finding = rights_of(directory, monkeypatch, owner_id=10001, node_id=10001, user_id=1000)
     assert "it belongs to another user" == finding.seen
@@ -320,17 +323,20 @@ def test_the_directory_of_another_user_is_to_be_checked_as_that_user(directory: 
 
 
 @pytest.mark.parametrize("user_id", [10001, 0])
+@needs_posix
 def test_a_volume_with_fs_group_is_no_problem(directory: Path, monkeypatch: pytest.MonkeyPatch, user_id: int) -> None:
     os.chmod(directory, 0o2775)
     assert Level.OK == rights_of(directory, monkeypatch, owner_id=0, node_id=10001, user_id=user_id).level
 
 
+@needs_posix
 def test_the_advice_for_a_volume_changes_only_files_of_the_node(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     os.chmod(directory, 0o2775)
     os.chmod(directory / "node.json", 0o644)
     assert f"chmod o-rwx {directory}/node.json" == rights_of(directory, monkeypatch, owner_id=0, node_id=1, user_id=1).advice
 
 
+@needs_posix
 def test_a_volume_that_all_users_may_write_gets_a_warning(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     os.chmod(directory, 0o777)
     assert Level.WARNING == rights_of(directory, monkeypatch, owner_id=0, node_id=10001, user_id=10001).level

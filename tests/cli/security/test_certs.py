@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from pathlib import Path
 from unittest import TestCase
 
@@ -31,7 +32,7 @@ class CertsTests(TestCase):
     def test_created_certificates_are_reported_and_usable(self) -> None:
         """Each command says what it has made, and what it has made is of use."""
         folder = str(self.folder)
-        self.assertTrue(self.certs("ca", folder).startswith(f"{folder}/ca.pem  {folder}/ca-key.pem  until 20"))
+        self.assertTrue(self.certs("ca", folder).startswith(f"{folder}{os.sep}ca.pem  {folder}{os.sep}ca-key.pem  until 20"))
         told = json.loads(self.certs("node", folder, "n1", "--host", "h", "--host", "::1", "--days", "30", is_json=True))
         self.certs("client", folder, "ops")
         files = CertificateFiles(told["certificate"], told["key"], f"{folder}/ca.pem")

@@ -13,6 +13,7 @@ from hraft.cli.security.certs import make_authority, sign_client, sign_node
 from hraft.errors import CertificateUnusable
 from hraft.net.certificates import CLIENT, SERVER
 from tests.support import certificates
+from tests.support.requirements import needs_posix
 
 
 class AuthorityTests(TestCase):
@@ -20,6 +21,7 @@ class AuthorityTests(TestCase):
     def _folder(self, tmp_path: Path) -> None:
         self.folder = tmp_path / "deep" / "certs"
 
+    @needs_posix
     def test_only_the_owner_reads_keys(self) -> None:
         """With any umask."""
         old = os.umask(0)

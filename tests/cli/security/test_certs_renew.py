@@ -10,6 +10,7 @@ from hraft.cli.security.certs import make_authority, sign_client, sign_node
 from hraft.net.certificates import CertificateFiles, load
 from tests.cli.cli_doubles import run
 from tests.support import certificates
+from tests.support.requirements import needs_posix
 
 
 @pytest.fixture
@@ -50,6 +51,7 @@ def test_the_names_and_uses_stay_and_the_key_and_the_end_are_new(folder, name):
     assert 355 == (new.not_valid_after_utc - old.not_valid_after_utc).days
 
 
+@needs_posix
 def test_the_files_are_replaced_with_their_owner_and_mode(folder):
     key = folder / "n1-key.pem"
     key.chmod(0o640)
@@ -63,6 +65,7 @@ def test_the_files_are_replaced_with_their_owner_and_mode(folder):
     assert names == contents(folder).keys()
 
 
+@needs_posix
 def test_a_link_stays_a_link(folder):
     (folder / "n1.pem").rename(folder / "target")
     (folder / "n1.pem").symlink_to("target")

@@ -21,6 +21,7 @@ from hraft.client.wire.messages import Request, Response
 from hraft.errors import BadUserFile
 from hraft.kv.users import Rule, User
 from tests.cli.cli_doubles import run as ask
+from tests.support.requirements import needs_posix
 from tests.support.users_doubles import EVERYBODY, SharedUsers, basic
 
 
@@ -59,6 +60,7 @@ def test_a_user_from_beginning_to_end(file: str) -> None:
 
 
 @pytest.mark.scenario("O11")
+@needs_posix
 def test_o11_the_file_is_private_and_has_no_secrets(file: str) -> None:
     """A file for its owner alone, without the secrets, which nothing that is printed has either."""
     said = run("add", file, "ada", "--role", "admin", stdin="sesame street\n") + run("list", file)
@@ -323,6 +325,7 @@ class TestCredentials:
             credentials_of("ada", None, None)
 
     @pytest.mark.scenario("O11")
+    @needs_posix
     def test_o11_mistakes_show_no_secret(self, tmp_path: Path) -> None:
         """Neither in an error, nor in what a program shows of its objects; and a file that others may read keeps none."""
         path = tmp_path / "secret"

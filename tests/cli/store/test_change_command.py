@@ -13,11 +13,13 @@ import pytest
 from hraft.cli.store.change_command import ChangeCommand
 from hraft.client.results import Change, Event, KeyValue
 from tests.cli.cli_doubles import DoubleClient, run
+from tests.support.requirements import needs_posix
 
 #: Appends a line to a file with what it finds in the environment, and on stdin.
 TELL = """
 import os, sys
-said = [os.environb.get(b"HRAFT_CHANGE_" + name) for name in (b"KEY", b"VALUE", b"TYPE", b"REVISION")]
+variables = {name.encode(): text.encode("utf-8", "surrogateescape") for name, text in os.environ.items()}
+said = [variables.get(b"HRAFT_CHANGE_" + name) for name in (b"KEY", b"VALUE", b"TYPE", b"REVISION")]
 with open(sys.argv[1], "a") as file:
     print([*said, sys.stdin.buffer.read()], file=file)
 """
@@ -58,6 +60,7 @@ def test_what_the_command_gets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     assert [[b"a", value, b"put", b"7", value], [b"\xff", None, b"delete", b"7", b""]] == told(path)
 
 
+@needs_posix
 def test_what_cannot_be_in_a_variable(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     """The value is on stdin in any case. For such a key, the command is not run."""
     path = tmp_path / "told"
@@ -73,6 +76,7 @@ def test_what_cannot_be_in_a_variable(tmp_path: Path, capfd: pytest.CaptureFixtu
     assert "the command was not run for c\\x00: embedded null byte" in lines[2]
 
 
+@needs_posix
 def test_changes_while_the_command_runs(tmp_path: Path) -> None:
     """They wait. Of several changes of a key, the last one counts."""
     path, gate = tmp_path / "told", tmp_path / "gate"
@@ -87,6 +91,7 @@ def test_changes_while_the_command_runs(tmp_path: Path) -> None:
     assert [(b"a", b"0"), (b"a", b"99"), (b"b", b"")] == [(key, value) for key, _, _, _, value in told(path)]
 
 
+@needs_posix
 def test_a_command_that_fails(capfd: pytest.CaptureFixture[str]) -> None:
     """The next change is handled all the same. The exit code tells scripts with --count."""
     client = mirrored(Change(7, (event(b"a", b"3"), event(b"b", b"0"), event(b"c", b""))))
@@ -104,6 +109,7 @@ def test_a_key_is_not_a_prefix(tmp_path: Path) -> None:
     assert [[b"a", b"1", b"put", b"7", b"1"]] == told(tmp_path / "told")
 
 
+@needs_posix
 def test_revisions_during_a_reload(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """They cause one more run, since the running command may have read the keys before them."""
     monkeypatch.setenv("HRAFT_CHANGE_KEY", "old")

@@ -9,9 +9,9 @@ import pytest
 from hraft.client.errors import Unavailable
 from tests.cli.cli_doubles import PAIR, DoubleClient, run
 from tests.cli.store.import_doubles import Node, numbered
-from tests.support.requirements import needs_program
+from tests.support.requirements import needs_posix, needs_program
 
-pytestmark = needs_program("bash")
+pytestmark = [needs_posix, needs_program("bash")]
 
 
 @pytest.fixture(autouse=True)

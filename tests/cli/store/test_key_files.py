@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from hraft.cli.store.key_files.formats import file_of, read_keys
 from tests.releases import FOLDER
-from tests.support.requirements import require
+from tests.support.requirements import needs_posix, require
 
 
 def read(data, name, kind=None, warnings=None):
@@ -164,6 +164,7 @@ def test_keys_of_etcd_with_only_empty_values_are_read_with_a_warning() -> None:
 
 
 @pytest.mark.parametrize("shell", ["bash", "dash"])
+@needs_posix
 def test_variables_of_earlier_lines(shell, tmp_path: Path) -> None:
     """They are replaced as a shell does it."""
     path = tmp_path / "x.env"
@@ -183,6 +184,7 @@ def test_what_shells_read_differently_is_reported() -> None:
 
 
 @pytest.mark.parametrize("reader", ["bash", "dash", "python-dotenv"])
+@needs_posix
 def test_exported_variables_in_other_programs(reader, tmp_path: Path) -> None:
     """Each combination of three special characters arrives unchanged or is refused, and nothing is executed."""
     parts = [*"'\"\\$`{}\n #~=:!*a", ""]

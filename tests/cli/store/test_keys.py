@@ -9,6 +9,7 @@ from unittest import TestCase
 
 from hraft.cli.store.keys import read_input
 from hraft.client.results import Change, DeleteResult, Event, PutResult
+from hraft.operating_system import IS_POSIX
 from tests.cli.cli_doubles import BINARY, PAIR, DoubleClient, run
 
 
@@ -91,7 +92,7 @@ class PutAndDeleteTests(TestCase):
         errors = io.StringIO()
         with redirect_stderr(errors):
             self.assertEqual(b"1\n", read_input(TerminalInput(b"1\n")))
-        self.assertIn("Ctrl-D", errors.getvalue())
+        self.assertIn("Ctrl-D" if IS_POSIX else "Ctrl-Z", errors.getvalue())
 
     def test_conditions(self) -> None:
         """They are passed on unchanged, and cannot be combined."""

@@ -15,6 +15,7 @@ from hraft import AsyncioClient, Unavailable
 from hraft.client.drivers import asyncio as asyncio_driver
 from hraft.client.drivers.interface import NotSent
 from hraft.client.drivers.tls import TlsFiles
+from tests.support.requirements import needs_posix
 
 
 def run(coroutine):
@@ -103,6 +104,7 @@ if sys.version_info >= (3, 11):  # Python 3.10 has no asyncio.timeout to correct
         assert is_cancelled_again == run(release())
 
 
+@needs_posix
 def test_responses_are_read_into_small_buffers():
     """The attribute that says so is not documented, so a new Python may ignore it."""
     sizes = []

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import socket
 import ssl
 import threading
@@ -45,13 +46,17 @@ def listening(serve: Server) -> Iterator[int]:
                 while True:
                     connection, _ = listener.accept()
                     with connection, suppress(OSError):
+                        if is_over.is_set():
+                            return
                         serve(connection)
 
+        is_over = threading.Event()
         thread = threading.Thread(target=accept, daemon=True)
         thread.start()
         yield listener.getsockname()[1]
-        listener.shutdown(socket.SHUT_RDWR)
-        thread.join()
+        is_over.set()
+        with socket.create_connection(listener.getsockname()):  # Only on Linux, a shutdown would end `accept`.
+            thread.join()
 
 
 def with_tls(made: Made, authority: str | None = None) -> Server:
@@ -261,7 +266,7 @@ def test_unusable_files(tmp_path: Path) -> None:
         ({"cert": missing}, "cert and key are used together"),
     ):
         for kind in (AsyncioClient, BlockingClient, TwistedClient):
-            with pytest.raises(CertificateUnusable, match=reason):
+            with pytest.raises(CertificateUnusable, match=re.escape(reason)):
                 kind("https://localhost:1", **files)  # type: ignore[arg-type]
 
 

@@ -9,6 +9,7 @@ import pytest
 
 from hraft.client.drivers import disk
 from hraft.client.drivers.disk import RealDisk
+from tests.support.requirements import needs_posix
 
 
 @pytest.fixture
@@ -26,6 +27,7 @@ def names(path):
 
 
 @pytest.mark.parametrize("umask", [0, 0o777])
+@needs_posix
 def test_the_mode_is_0600_with_any_umask(path, umask):
     path.touch(0o644)
     before = os.umask(umask)
@@ -63,6 +65,7 @@ def test_the_file_of_a_killed_writer_is_removed(path):
     assert ["cache", "cache.lock"] == names(path)
 
 
+@needs_posix
 def test_a_symbolic_link_stays(path):
     link = path.with_name("link")
     link.symlink_to(path)
@@ -70,6 +73,7 @@ def test_a_symbolic_link_stays(path):
     assert b"new" == path.read_bytes()
 
 
+@needs_posix
 def test_a_pipe_is_neither_read_nor_replaced(path):
     os.mkfifo(path)
     with pytest.raises(OSError, match="not a regular file"):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from dataclasses import dataclass
 from typing import Any
 from unittest.mock import patch
@@ -84,7 +83,9 @@ class MirrorTests(ClientTestCase):
         """Two keys with different bytes have different names."""
         self.cluster.apply(SetMany(((b"\xff", b"1"), (b"\xfe", b"2"), ("ключ".encode(), b"3"))))
         mirror = self.begun("")
-        self.assertEqual("123", "".join(mirror[os.fsdecode(key)].text for key in (b"\xff", b"\xfe", "ключ".encode())))
+        self.assertEqual(
+            "123", "".join(mirror[key.decode("utf-8", "surrogateescape")].text for key in (b"\xff", b"\xfe", "ключ".encode()))
+        )
 
     def test_iteration_while_changes_arrive(self) -> None:
         """It returns the content of one moment, and never fails."""

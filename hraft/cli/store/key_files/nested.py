@@ -19,6 +19,7 @@ import msgspec
 from hraft.cli.store.key_files.entries import Entry, Incomplete, Warn, quoted
 from hraft.cli.store.key_files.other_stores import advice_for_listing, is_of_etcd, read_consul, read_etcd
 from hraft.kv.json_input import object_of
+from hraft.operating_system.shell import RECODES_OUTPUT
 
 
 class String(bytes):
@@ -123,4 +124,4 @@ def write_json(pairs: dict[str, bytes]) -> str:
         except UnicodeDecodeError:
             return {"base64": b64encode(value).decode()}
 
-    return json.dumps({key: written(value) for key, value in pairs.items()}, indent=2, ensure_ascii=False) + "\n"
+    return json.dumps({key: written(value) for key, value in pairs.items()}, indent=2, ensure_ascii=RECODES_OUTPUT) + "\n"
