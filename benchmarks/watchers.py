@@ -13,7 +13,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from hraft.server.process import allow_files
+from hraft.operating_system.processes import allow_files
 from tests.support.processes import Node
 
 

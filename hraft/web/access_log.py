@@ -56,10 +56,10 @@ def access_log(write: Callable[[str], object], wall: Callable[[], float]) -> Obs
         size = "-" if response.stream is not None or not response.body else len(response.body)
         who = f"{request.peer or '-'} - {_quoted(answered.user).replace(' ', '_') or '-'}"
         at = datetimeToLogString(wall())
-        end = seconds = f"{answered.seconds:.4f}"
-        if answered.writes:  # Some scripts take the seconds from the field after the size, and others from the last one.
-            end = " ".join([seconds, *(field for each in answered.writes for field in _fields_of(each)), seconds])
-        write(f'{who} {at} "{asked}" {response.status} {size} {end}\n')
+        end = f"{response.status} {size} {answered.seconds:.4f}"
+        if answered.writes:  # Some scripts count the fields from the beginning, and others from the end.
+            end = " ".join([end, *(field for each in answered.writes for field in _fields_of(each)), end])
+        write(f'{who} {at} "{asked}" {end}\n')
 
     return log
 

@@ -72,7 +72,7 @@ class Door:
     @property
     def logged(self) -> list[tuple[str, int]]:
         """The user and the status in each line of the access log."""
-        return [(line.split()[2], int(line.rpartition('"')[2].split()[0])) for line in self.lines]
+        return [(line.split()[2], int(line.split()[-3])) for line in self.lines]
 
     async def begin(self, name: str, message: Struct, who: str = "writer") -> Any:
         """Send a call, and return when the node has received it. The client reads nothing yet."""
@@ -300,7 +300,7 @@ async def test_permissions(any_door: Door, value: bytes) -> None:
 async def test_the_access_log_has_the_changes(any_door: Door) -> None:
     await any_door.ask("KV/Put", m.PutRequest(b"web/a", b"SECRET"))
     await any_door.ask("KV/DeleteRange", m.DeleteRangeRequest(b"web/", b"web0"))
-    assert [(line.split()[2], *line.split()[-3:-1]) for line in any_door.lines] == [
+    assert [(line.split()[2], *line.split()[-5:-3]) for line in any_door.lines] == [
         ("writer", "revision=1", "put=web/a"),
         ("writer", "revision=2", "delete_range=web/,web0"),
     ]

@@ -1,12 +1,15 @@
 """`hraft import --model` and mirrors with a `BaseSettings`. pydantic-settings alone is the judge."""
 
 import os
+import re
 import sys
 from collections import Counter
 from importlib.util import find_spec
+from itertools import chain, repeat
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from pydantic import Field, create_model
@@ -50,7 +53,8 @@ def settings(**options):
 def imports(node, model, text, *words):
     sys.modules["app"] = SimpleNamespace(Settings=model)
     Path("prod.env").write_text(text)
-    return run(node, "import", "prod.env", "--prefix", "p/", "--model", "app:Settings", *words)[0]
+    result, _ = run(node, "import", "prod.env", "--prefix", "p/", "--model", "app:Settings", *words)
+    return SimpleNamespace(exit_code=result.exit_code, stderr=result.stderr.partition("hraft: to undo")[0])
 
 
 def mirrored(node, model):
@@ -115,6 +119,42 @@ def test_a_misspelled_variable_is_named(node, extra, code):
 def test_an_empty_key_in_the_store_for_a_placeholder_gets_a_warning(node):
     node.set({"p/SECRET_KEY": ""})
     assert "line 2" in imports(node, settings(env_ignore_empty=True), "PORT=1\nSECRET_KEY=").stderr
+
+
+@pytest.mark.parametrize(
+    ("text", "code"), [("SHOP_PROT=1\nSHOP_NAME=a", 2), ("PORT=1\nSHOP_NAME=a", 2), ("SHOP_PORT=\nSHOP_NAME=a", 0)]
+)
+def test_a_line_that_is_left_out_does_not_prune_its_key(node, text, code):
+    node.set({"p/port": "9"})
+    result = imports(node, settings(env_prefix="SHOP_", extra="ignore", env_ignore_empty=True), text, "--prune")
+    assert re.search("line 1: .*'port'", result.stderr)
+    assert (code, "9") == (result.exit_code, node.values("p/")["p/port"])
+
+
+def test_a_source_that_loads_in_its_own_way_gets_a_warning(node):
+    class Decrypting(EnvSettingsSource):
+        def _load_env_vars(self):
+            return super()._load_env_vars()
+
+    class Settings(settings()):
+        @classmethod
+        def settings_customise_sources(cls, settings_cls, **given):
+            return given["init_settings"], Decrypting(cls)
+
+    assert "line 1: 'NAME' is taken as it is written" in imports(node, Settings, "NAME=enc:a").stderr
+
+
+def test_a_source_that_fails_once_resets_no_field():
+    remote = Mock(side_effect=chain([OSError()], repeat({"db": {"host": "a"}})))
+
+    class Settings(BaseSettings):
+        db: Db = Db(host="default")
+
+        @classmethod
+        def settings_customise_sources(cls, settings_cls, **given):
+            return given["init_settings"], lambda: remote()
+
+    assert SettingsReader(Settings, "").read({"db/pool_size": b"2"}, []).db.host == "a"
 
 
 def test_the_file_of_another_program_prunes_nothing(node):

@@ -1,5 +1,6 @@
 """Many more of the examples in tests/long/test_model_variables.py."""
 
+from collections import Counter
 from importlib.util import find_spec
 from random import Random
 
@@ -15,5 +16,5 @@ from tests.support.drawn_variables import judge  # noqa: E402
 @pytest.mark.timeout(1500)
 def test_a_file_gives_the_same_instance_or_a_message_with_the_line(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    for seed in range(10_000):
-        judge(Random(seed))
+    outcomes = Counter(judge(Random(seed)) for seed in range(10_000))
+    assert outcomes["equal"] == max(outcomes.values())

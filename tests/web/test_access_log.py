@@ -13,7 +13,7 @@ from hraft.errors import OutcomeUnknown, QuotaExceeded
 from hraft.web.access_log import LOGGED_KEYS_BYTES, access_log
 from tests.support.users_doubles import GuardedSite
 
-LINE = re.compile(r'\S+ - (\S+) \[[^]]+\] "[^"]+" \d{3} \S+ ([\d.]+)(?: revision=(\w+) ([!#-~ ]+) \2)?\n')
+LINE = re.compile(r'\S+ - (\S+) \[[^]]+\] "[^"]+" (\d{3} \S+ [\d.]+)(?: revision=(\w+) ([!#-~ ]+) \2)?\n')
 KEYS = st.sampled_from([b"web/a", b"web/b", b'web/" put=x,y\n\x1b%41', b"\xff", "ключ".encode()])
 NAMED = KEYS.map(lambda key: {"key_base64": b64encode(key).decode()})
 OPERATIONS = st.lists(

@@ -55,6 +55,6 @@ def _connection_options(session: Session) -> Iterator[str]:
     for option in click.get_current_context().find_root().command.params:
         if isinstance(option.envvar, str) and (value := getattr(session, option.name or "")):
             # The variable may have been set for one command only, and the next one must not change another cluster.
-            is_other_cluster = option.name == "endpoints" and value != option.default
+            is_other_cluster = option.name == "endpoints" and (value != option.default or option.envvar in os.environ)
             if is_other_cluster or value != os.environ.get(option.envvar, option.default):
                 yield f"{option.opts[0]} {quote(value)}"

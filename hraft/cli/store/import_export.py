@@ -203,7 +203,7 @@ def export_keys(session: Session, prefix: str, kind: str, revision: int | None, 
         values = lasting_values(backup, start, revision)
     if backup is not None or revision is not None:
         marks = [key for key, value in values.items() if is_mark(key, value)]
-        report_marks(marks, "left out", "old marks would let jobs run again", warn)
+        report_marks(marks, "left out", "if the store has lost them, set them with `hraft put`, or jobs run again", warn)
         for key in marks:
             del values[key]
         if not values:

@@ -35,7 +35,7 @@ def _position(key: bytes, value: bytes) -> list[int] | None:
             return [msgspec.json.decode(value, type=_LastRun).total_run_count]
         if key.startswith(b"LIMITS:"):
             return [int(value)]
-        if key.endswith(b"/once"):
+        if key.endswith(b"/once") and value != b"0":  # A setting such as `retry/once` can be switched from 1 to 0.
             check_period(value.decode())
             return [int(number) for number in _NUMBER.findall(value)]
     except (msgspec.DecodeError, ValueError, RecursionError):
@@ -60,8 +60,7 @@ async def without_passed_marks(client: Client, values: Mapping[bytes, bytes], wa
     kept, passed = dict(values), []
     for key, value in values.items():
         position = _position(key, value)
-        # A setting such as `retry/once` can still be switched from 1 to 0.
-        if position is None or value == b"0" or (stored := await client.get(key)) is None:
+        if position is None or (stored := await client.get(key)) is None:
             continue
         if (_position(key, stored.value) or []) >= position:
             del kept[key]

@@ -112,6 +112,10 @@ class ModelCheck:
             self._variables = Variables(self._reader, warn)
             return self._variables.read(data)
 
+    def has_placeholder_for(self, key: bytes) -> bool:
+        """Return whether the file has an empty line for this key, which the model ignores."""
+        return self._variables is not None and self._variables.has_placeholder_for(_text(key[len(self._prefix) :]))
+
     def check(
         self,
         of_file: Mapping[bytes, bytes],
@@ -158,6 +162,7 @@ class ModelCheck:
             with _running_program(is_trial=True):
                 self._warn_of_local_values(values, deleted)
                 if self._variables is not None:
+                    self._variables.check_deletions([_text(key[len(self._prefix) :]) for key in deleted])
                     self._variables.compare(values)
 
     def _warn_of_local_values(self, values: Mapping[str, bytes], deleted: Collection[bytes]) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from enum import Enum
 from typing import Any, NamedTuple
@@ -19,6 +19,7 @@ from hraft.client.mirrors.settings.paths import Path, value_at
 from hraft.client.mirrors.settings.sources import (
     collected,
     is_source,
+    loads_in_its_own_way,
     only_sources,
     parsed_variables,
     read_variables,
@@ -114,6 +115,8 @@ class Variables:
         self._lines: dict[str, _Line] = {}
         self._taken: set[_Line] = set()
         self._placeholders: dict[str, _Line] = {}
+        #: The lines that are left out, by the keys that they may be meant for.
+        self._left_out: dict[str, _Line] = {}
         #: What the sources say at the places of the keys.
         self._expected: dict[Path, object] = {}
 
@@ -126,6 +129,9 @@ class Variables:
             for line in lines:
                 if not line.text.isascii():
                     self._warn(f"{line} is read as Unicode, although the env_file_encoding of the model is {encoding!r}")
+        for source in filter(loads_in_its_own_way, (each for settings in self._all for each in settings.readers)):
+            for line in lines:
+                self._warn(f"{line} is taken as it is written, although {type(source).__name__} may change it while it loads")
         outer: list[dict[str, Any]] = []
         for settings in self._all:
             outer.append(self._read_with(settings, lines, outer))
@@ -144,11 +150,22 @@ class Variables:
             key = key.rpartition("/")[0]
         return self._lines[key].where if key in self._lines else None
 
+    def check_deletions(self, keys: Collection[str]) -> None:
+        """Raise ValueError if a key would be pruned because of a line that is left out."""
+        for key in keys:
+            if line := self._left_out.get(key):
+                raise ValueError(f"{line} is left out, so --prune would delete {quoted(key)}; correct it, or use `hraft del`")
+
+    def has_placeholder_for(self, key: str) -> bool:
+        return key in self._placeholders
+
     def compare(self, values: Mapping[str, bytes]) -> None:
         """Warn where a mirror of these valid keys would have another value than the model reads from the file."""
         for key, line in self._placeholders.items():
             if values.get(key) == b"":
                 self._warn(f"{line} is ignored, but the empty key {quoted(key)} hides the environment; --prune deletes it")
+            elif key in values and key not in self._lines:
+                self._warn(f"{line} is ignored, and {quoted(key)} keeps the value that it has in the store")
         for path in self._reader.differences(values, self._expected) if self._expected else ():
             key = "/".join(path)
             if path in self._expected:
@@ -219,6 +236,8 @@ class Variables:
             nearest = self._reader.nearest_field(key) if is_own and not is_field else None
             hint = f"; did you mean the field {nearest!r}?" if nearest else "" if is_own else f"; its env_prefix is {start!r}"
             self._warn(f"{line} is left out, because the model does not read it{hint}")
+            if is_field or nearest:
+                self._left_out[nearest or key] = line
 
     @staticmethod
     def _is_placeholder(settings: _Settings, line: _Line) -> bool:

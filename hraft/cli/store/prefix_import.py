@@ -16,7 +16,7 @@ from hraft.cli.store.bulk_write import (
     reporting,
     write_in_parts,
 )
-from hraft.cli.store.key_files.entries import Warn
+from hraft.cli.store.key_files.entries import Warn, quoted
 from hraft.cli.store.marks import is_mark, report_marks
 from hraft.cli.store.prefix_reading import read_prefix
 from hraft.client.client import Client
@@ -66,9 +66,13 @@ class PrefixImport:
             for key, value in self._values.items()
             if present.get(key) != (value, None)
         ]
+        if leased := [pair.key for pair in pairs if pair.lease is not None and pair.key in self._values]:
+            self._warn(f"keys of the file replace {len(leased):,} with a lease, and do not expire, such as {quoted(leased[0])}")
         others = [pair for pair in pairs if pair.key not in self._values]
         marks = [pair.key for pair in others if pair.lease is None and is_mark(pair.key, pair.value)]
         spared = {*marks, *(pair.key for pair in others if pair.lease is not None)}
+        if self._model is not None:  # The real value of a placeholder may have been set by hand.
+            spared |= {pair.key for pair in others if pair.value and self._model.has_placeholder_for(pair.key)}
         deletions = [pair.key for pair in others if self._is_pruning and pair.key not in spared]
         if self._is_pruning:
             report_marks(marks, "not pruned", "`hraft del` deletes them", self._warn)

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from hraft.client.calls import Calls
 from hraft.client.drivers.interface import NoThread
 from hraft.client.errors import InvalidSettings
-from hraft.client.mirrors.cache import Pairs, State
+from hraft.client.mirrors.cache import Pairs, Position, State
 from hraft.client.mirrors.change_queue import merged
 from hraft.client.mirrors.follower import NOT_BEGUN, Follower, OnChange, difference
 from hraft.client.mirrors.settings import SettingsReader
@@ -155,6 +155,8 @@ class TypedMirror(Follower, Generic[T]):
         return self._good[1] if self._withheld or self._unconverted else super()._good_state()
 
     def _show(self, state: State, events: list[Event], is_behind: bool) -> tuple[int, list[Event]]:
+        if self._is_current and self._good is not None:  # If this state is wrong, `revision` must not go back.
+            self._good = self._good[0], replace(self._good[1], position=Position(self._cluster, self._revision))
         self._is_current = False
         self._unconverted.append((state, events))
         if is_behind or self._driver.seconds() < self._rests_until:

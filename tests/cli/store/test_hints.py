@@ -6,6 +6,7 @@ import subprocess
 
 import pytest
 
+from hraft.cli.main import main
 from hraft.client.errors import Unavailable
 from tests.cli.cli_doubles import PAIR, DoubleClient, run
 from tests.cli.store.import_doubles import Node, numbered
@@ -93,6 +94,12 @@ def test_the_commands_reach_the_same_cluster_as_the_same_user(monkeypatch):
     monkeypatch.setenv("HRAFT_ENDPOINTS", "http://c:3")
     result, _ = Node().imports({"p/a": 1}, "-e", "http://c:3", "--token-file", "my token")
     assert 2 * [["--endpoints", "http://c:3", "--token-file", "my token"]] == [words[:4] for words in commands(result)]
+
+
+def test_the_hint_names_even_the_default_endpoint_if_a_variable_has_chosen_it(monkeypatch):
+    default = next(option.default for option in main.params if option.name == "endpoints")
+    monkeypatch.setenv("HRAFT_ENDPOINTS", default)
+    assert f"--endpoints {default}" in Node().imports({"p/a": 1}, "-e", default)[0].stderr
 
 
 def test_scripts_and_imports_without_changes_get_no_hint():

@@ -91,6 +91,7 @@ def test_text_stays_text() -> None:
         ("json", b'{"a": "1", "a": "2"}', "'a' occurs twice"),
         ("json", b'["a"]', "write an object"),
         ("json", b'{"a": "1"', "line 1 column 10"),
+        ("env", b'A="secret', "NAME=value: 'A'; check its = and its quotes$"),
         ("env", b"A=1\nB 2\n", "line 2 is not like NAME=value: 'B 2'"),
         ("env", b"A=1\n[section]\n", r"line 2 is not like NAME=value: '\[section\]'"),
         ("env", b"A=1\nB=1\nA=2\n", "line 3: the key 'A' has another value in line 1"),

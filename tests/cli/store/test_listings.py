@@ -27,3 +27,7 @@ def test_a_listing_gets_a_warning_and_prunes_nothing(data):
 def test_lines_of_json_are_refused_with_advice(data, advice):
     with pytest.raises(ValueError, match=advice):
         read_keys(data, "stdin", None, pytest.fail)
+
+
+def test_an_export_with_the_same_names_is_no_listing():
+    assert len(read_keys(b'{"format": "1", "cluster_id": "c", "index": "4"}', "stdin", None, pytest.fail)) == 3

@@ -42,7 +42,7 @@ def test_the_same_keys_as_json(document, style, encoding):
         expected = str(error)
     for text in texts:
         if isinstance(expected, str):
-            with pytest.raises(ValueError, match=re.escape(expected)):
+            with pytest.raises(ValueError, match=re.escape(expected.partition(" occurs twice")[0])):
                 read(text)
         else:
             assert read(text, encoding=encoding) == expected
@@ -72,6 +72,11 @@ def test_a_scalar_keeps_its_text(text):
     assert [each[:7] for each in warnings] == ([] if text in ("1.10", "1e3", "2026-13-45") else ["line 2:"])
 
 
+def test_a_value_that_became_a_comment_gets_a_warning():
+    read("a: # not set\ncolour: #fff", warn=(warnings := []).append)
+    assert [each[:7] for each in warnings] == ["line 2:"]
+
+
 def _aliases(form):
     return "a0: &a0 {a: 1}\n" + "".join(f"a{n + 1}: &a{n + 1} {form % ', '.join([f'*a{n}'] * 9)}\n" for n in range(30))
 
@@ -79,17 +84,22 @@ def _aliases(form):
 REFUSALS = {
     "line 3: 'b' occurs twice in one mapping, first in line 2": "a:\n  b: 1\n  'b': 1",
     "line 2: a second document": "a: 1\n---\nb: 2",
-    "line 2: the tag '!Ref'": "\na: !Ref b",
-    "line 1: the tag '!!python/tuple'": "a: !!python/tuple [1]",
+    "line 2: the tag": "\na: !SECRET b",
+    "line 1: .*tag handle": "a: !SECRET!b",
+    "line 1: the anchor has no": "a: &SECRET",
+    "line 1: .*would be lost": "a: !!null SECRET",
+    "line 3: the key 'a/b' has another value in line 1": "a/b: 1\na:\n  b: 2",
+    "line 1: the tag": "a: !!python/tuple [1]",
     "line 1: the alias 'a' is inside": "a: &a [*a]",
     "line 6: the aliases add": _aliases("[%s]"),
     "line 6: the aliases add more": _aliases("{<<: [%s]}"),
     "line 2: the aliases add": f"a: &a {'x' * 20_000}\nb: [{'*a, ' * 900}]",
     "line 1: it is nested": "a: " + "[" * 5000,
     "line 2: it is nested": "a:\n" + "- " * 5000,
-    "line 2: .*indent with spaces": "a:\n\tb: 1",
+    "line 2: .*instead of tabs": "a:\n\tb: 1",
+    "line 2: it is indented with": "a:\n\xa0\xa0b: 1",
     "line 2: YAML does not allow": "a: 1\nb: \x1b",
-    "line 1: .*undefined alias": "a: *b",
+    "line 1: .*undefined alias": "a: *SECRET",
     "line 1: a name cannot": "a: {{ b }}",
     "line 1: << needs": "<<: 1",
     "line 1: write a mapping": "A=1",
@@ -101,8 +111,9 @@ REFUSALS = {
 
 @pytest.mark.parametrize("message", REFUSALS)
 def test_a_refusal_names_the_line(message):
-    with pytest.raises(ValueError, match=message):
+    with pytest.raises(ValueError, match=message) as caught:
         read(REFUSALS[message])
+    assert "SECRET" not in str(caught.value)
 
 
 def test_without_the_library(monkeypatch):

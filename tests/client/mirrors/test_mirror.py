@@ -78,6 +78,8 @@ class MirrorTests(ClientTestCase):
         for mirror in (plain, typed):
             self.done(mirror.sync())
             self.assertEqual(other, mirror.revision)
+        put("flags/page_size", "many")
+        self.assertEqual(other, typed.revision)
 
     def test_names_that_are_not_text(self) -> None:
         """Two keys with different bytes have different names."""

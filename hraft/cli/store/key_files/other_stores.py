@@ -43,8 +43,8 @@ def read_consul(found: list[Any], warn: Warn) -> Iterator[Entry]:
 
 
 def advice_for_listing(found: object) -> str | None:
-    """Return what to do if a JSON value describes keys in a form that is not read."""
-    if not isinstance(found, dict):
+    """Return what to do if a JSON value describes keys in a form that is not read. An export has no numbers."""
+    if not isinstance(found, dict) or any(isinstance(found.get(name), str) for name in ("index", "mod_revision")):
         return None
     if {"format", "cluster_id", "index"} <= found.keys():
         return "it looks like a backup; import the output of `hraft export --from-backup FILE`"

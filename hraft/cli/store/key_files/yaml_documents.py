@@ -27,6 +27,7 @@ _TAGS: Final = {
     yaml.SequenceStartEvent: ("seq",),
     yaml.MappingStartEvent: ("map",),
 }
+_LOST_VALUE: Final = re.compile(r" +#\S")
 _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?")
 
 
@@ -37,8 +38,9 @@ def read_yaml(text: str, warn: Warn) -> Iterator[Entry]:
         root = loader.only_document()
     except yaml.MarkedYAMLError as error:
         begun = f", {error.context} in line {error.context_mark.line + 1}" if error.context_mark else ""
-        advice = "; indent with spaces" if "'\\t'" in str(error.problem) else ""
-        _refuse(error.problem_mark, f"it is not YAML: {error.problem}{begun}{advice}")
+        problem = re.sub(r"'!.*", "", str(error.problem))  # What looks like a tag may be a password.
+        advice = "; write spaces instead of tabs" if "'\\t'" in str(error.problem) else ""
+        _refuse(error.problem_mark, f"it is not YAML: {problem}{begun}{advice}")
     except yaml.reader.ReaderError as error:
         line = text.count("\n", 0, error.position) + 1
         raise ValueError(f"line {line}: YAML does not allow the character {text[error.position]!r}") from error
@@ -51,8 +53,21 @@ def read_yaml(text: str, warn: Warn) -> Iterator[Entry]:
     for doubt in list(doubts)[:_WARNINGS_COUNT]:
         warn(doubt)
     if len(doubts) > _WARNINGS_COUNT:
-        warn(f"{len(doubts) - _WARNINGS_COUNT} more values stay text as they are written")
-    yield from read_json(document, warn)
+        warn(f"{len(doubts) - _WARNINGS_COUNT} more values need quotes")
+    lines: dict[str, list[int]] = {}
+    _note_lines(root, "", lines)
+    for key, value, where in read_json(document, warn):
+        numbers = lines.get(key.decode("utf-8", "replace"))
+        yield key, value, f"line {numbers.pop(0)}" if numbers else where
+
+
+def _note_lines(node: yaml.Node, prefix: str, lines: dict[str, list[int]]) -> None:
+    """Find the lines of each key. It has two if a file has both `a/b` and a nested `b`."""
+    for name, value in node.value:
+        if isinstance(value, yaml.MappingNode) and value.value:
+            _note_lines(value, f"{prefix}{name.value}/", lines)
+        else:
+            lines.setdefault(prefix + name.value, []).append(name.start_mark.line + 1)
 
 
 def _refuse(mark: Any, reason: str) -> NoReturn:
@@ -94,15 +109,22 @@ class _Loader(yaml.SafeLoader):
             _refuse(self.get_mark(), "it is not YAML: an escape is no character; put a backslash in single quotes")
 
     def compose_node(self, parent: Any, index: Any) -> Any:
-        """Check and count the next node."""
+        """Check and count the next node. Messages do not quote it, because it may be a password without quotes."""
         event, before = self.peek_event(), self._size  # type: ignore[no-untyped-call]
         if isinstance(event, yaml.AliasEvent):
+            if event.anchor not in self.anchors:
+                _refuse(event.start_mark, "undefined alias; put a value that begins with * in quotes")
             node = super().compose_node(parent, index)
             self._count_alias(event)
             return node
         if event.tag not in (None, "!", *(_TAG + name for name in _TAGS[type(event)])):
-            tag = quoted(event.tag.replace(_TAG, "!!"))
-            _refuse(event.start_mark, f"the tag {tag} is not supported; if it is a part of the value, put that in quotes")
+            _refuse(event.start_mark, "the tag is not supported; put a value that begins with ! in quotes")
+        if event.tag == _TAG + "null" and event.value.lower() not in ("", "~", "null"):
+            _refuse(event.start_mark, "a value with the tag !!null would be lost")
+        if event.anchor in self.anchors:
+            _refuse(event.start_mark, "the anchor occurs twice; put a value that begins with & in quotes")
+        if event.anchor and isinstance(event, yaml.ScalarEvent) and not event.value and not event.style:
+            _refuse(event.start_mark, "the anchor has no value; write null, or put a value that begins with & in quotes")
         if self._depth >= DEPTH:
             _refuse(event.start_mark, "it is nested too deeply")
         self._depth += 1
@@ -137,6 +159,8 @@ def _value_of(node: yaml.Node, doubts: dict[str, None]) -> Any:
         return [_value_of(item, doubts) for item in node.value]
     kind, text = node.tag.removeprefix(_TAG), _text_of(node)
     if kind == "null":
+        if not text and _LOST_VALUE.match(node.end_mark.buffer, node.end_mark.pointer):
+            doubts[f"line {node.start_mark.line + 1}: the value is null; put one that begins with # in quotes"] = None
         return None
     if kind == "bool" and text.lower() in ("true", "false"):
         return text.lower() == "true"
@@ -165,6 +189,8 @@ def _mapping_of(node: yaml.MappingNode, doubts: dict[str, None]) -> dict[str, An
         if not isinstance(key, yaml.ScalarNode):
             _refuse(key.start_mark, "a name cannot be a list or a mapping; put a value such as {{ name }} in quotes")
         name = None if key.tag == _TAG + "merge" else _text_of(key)
+        if not key.style and key.value[:1].isspace():
+            _refuse(key.start_mark, f"it is indented with {key.value[0]!r}; write plain spaces")
         if name in lines:
             _refuse(key.start_mark, f"{quoted(key.value)} occurs twice in one mapping, first in line {lines[name]}")
         lines[name] = key.start_mark.line + 1

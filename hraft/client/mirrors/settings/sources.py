@@ -32,8 +32,12 @@ def collected(model: Any, arguments: Mapping[str, object]) -> dict[str, Any]:
     if is_settings(model):
         instance = object.__new__(model)
         vars(instance)["__pydantic_validator__"] = SimpleNamespace(validate_python=validate)  # Other threads use the class.
-        with suppress(Exception):  # A source fails again when the real instance is created, which reports it.
-            instance.__init__(**arguments)
+        # A remote source may fail once. One that goes on failing does so for the real instance, too, which reports it.
+        for _ in range(2):
+            with suppress(Exception):
+                with suppress(_Collected):
+                    instance.__init__(**arguments)
+                break
     return document
 
 
@@ -70,6 +74,12 @@ def sources_of(model: Any) -> list[Any]:
     with only_sources([model], note):
         collected(model, {})
     return sources
+
+
+def loads_in_its_own_way(source: object) -> bool:
+    """Return whether a program has replaced how a source gets its variables, which `read_variables` passes by."""
+    own = [kind for kind in type(source).__mro__ if not kind.__module__.startswith("pydantic_settings")]
+    return any("load_env" in name or "read_env" in name for kind in own for name in vars(kind))
 
 
 def parsed_variables(source: Any, variables: Mapping[str, str]) -> Any:
