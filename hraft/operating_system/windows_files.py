@@ -49,36 +49,27 @@ def pwrite(descriptor: int, data: bytes | memoryview, offset: int) -> int:
 
 
 def listdir(path: str) -> list[str]:
-    return [name for name in os.listdir(path) if not name.endswith(_REMOVED)]
-
-
-def replace(old: str, new: str) -> None:
-    """This is atomic unless `new` stays open."""
-    try:
-        _rename(old, new)
-    except PermissionError:
-        if not os.path.isfile(new):
-            raise
-        aside = _put_aside(new)
-        try:
-            _rename(old, new)
-        except OSError:
-            _rename(aside, new)
-            raise
-        os.remove(aside)
+    names = os.listdir(path)
+    for name in names:
+        if name.endswith(_REMOVED):  # It is still open, or a process was killed in `remove`.
+            with suppress(OSError):
+                os.remove(os.path.join(path, name))
+    return [name for name in names if not name.endswith(_REMOVED)]
 
 
 def remove(path: str) -> None:
-    os.remove(_put_aside(path) if os.path.isfile(path) else path)
-
-
-def _put_aside(path: str) -> str:
+    """The name is free at once, even if the file is open."""
+    if not os.path.isfile(path):
+        os.remove(path)
+        return
     aside = os.path.join(os.path.dirname(path), os.urandom(8).hex() + _REMOVED)
-    _rename(path, aside)
-    return aside
+    replace(path, aside)
+    with suppress(FileNotFoundError, PermissionError):  # `listdir` in another thread may have been faster.
+        os.remove(aside)
 
 
-def _rename(old: str, new: str) -> None:
+def replace(old: str, new: str) -> None:
+    """`old` may be open. This fails if `new` stays open."""
     for seconds in _RETRY_SECONDS:
         with suppress(PermissionError):
             return os.replace(old, new)

@@ -118,6 +118,15 @@ main()
 """
 
 
+def test_ctrl_c_stops_a_node_in_an_orderly_way(cluster, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    cluster.twist = [sys.executable, "-c", "import sys; sys.argv[1] = 'serve'" + DEV % "signal.raise_signal(signal.SIGINT)"]
+    [node] = cluster.start(1)
+    (tmp_path / "now").touch()
+    assert abs(node.wait_for_exit()) in (0, signal.SIGINT)
+    assert "stopping" in node.log()
+
+
 def is_unlocked(directory):
     with suppress(DirectoryUnusable):
         os.close(lock_directory(directory, os.O_RDWR))
@@ -160,7 +169,6 @@ def test_threads_read_a_file_that_is_renamed_and_removed_while_it_is_open(tmp_pa
         disk.rename(f"{tmp_path}/a", f"{tmp_path}/b")
         disk.remove(f"{tmp_path}/b")
         assert disk.listdir(str(tmp_path)) == []
-        with closing(disk.create(f"{tmp_path}/b")):
-            replace_file(disk, str(tmp_path), "b", b"new")
+        replace_file(disk, str(tmp_path), "b", b"new")
         assert b"".join(pool.map(lambda offset: file.read(offset % 256, 1), range(2560))) == bytes(range(256)) * 10
     assert {path.name: path.read_bytes() for path in tmp_path.iterdir()} == {"b": b"new"}

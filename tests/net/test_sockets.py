@@ -18,6 +18,7 @@ from hraft.client.routing.caller import CLIENT_CLUSTER_CHECK_SECONDS
 from hraft.errors import BadAddress, PortUnusable
 from hraft.net.addresses import Address, Endpoint, parse_listening
 from hraft.net.sockets import ACCEPTED_CONNECTIONS_COUNT, host_endpoint, listen
+from hraft.operating_system import IS_LINUX
 from tests.support.ports import free_row
 from tests.support.requirements import needs_posix
 
@@ -86,8 +87,9 @@ class ListenTests(SynchronousTestCase):
         """One line with the address and the reason, whichever way the address was written."""
         with socket.create_server(("127.0.0.1", 0)) as taken:
             port = taken.getsockname()[1]
-            for where in (f"localhost:{port}", f":{port}", f"127.0.0.1:{port}", f"tcp:{port}"):
-                with self.assertRaisesRegex(PortUnusable, f"cannot listen on {where}: .*(in use|WinError 10048)"):
+            wildcards = (f":{port}", f"tcp:{port}") if IS_LINUX else ()  # Other systems allow them beside one address.
+            for where in (f"localhost:{port}", f"127.0.0.1:{port}", *wildcards):
+                with self.assertRaisesRegex(PortUnusable, f"cannot listen on {where}: .*in use"):
                     listen(reactor, parse_listening(where), Factory())
 
     def test_unusable_addresses(self) -> None:

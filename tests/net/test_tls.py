@@ -70,6 +70,7 @@ def signed_by_openssl(folder: Path, extensions: str) -> certificates.Made:
         ("basicConstraints=CA:FALSE", False),
     ],
 )
+@needs_posix
 def test_only_certificates_of_nodes_open_the_raft_port(tmp_path: Path, extensions: str, is_nodes: bool) -> None:
     """A client's certificate of the same authority once did: its owner could write without a password. Nor does a node start with
     a certificate that the others would reject."""

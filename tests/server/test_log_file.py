@@ -82,6 +82,7 @@ def test_a_long_line_is_written_whole(pipe: Pipe) -> None:
     assert pipe.read(len(line)) == line
 
 
+@needs_posix
 def test_a_pipe_that_another_process_made_non_blocking(pipe: Pipe) -> None:
     """Flags belong to the open file, which a shell and all its children share."""
     os.set_blocking(pipe.file.fileno(), False)

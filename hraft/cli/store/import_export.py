@@ -22,6 +22,7 @@ from hraft.cli.store.prefix_reading import items_at, read_prefix
 from hraft.client.client import Client
 from hraft.client.transactions import Put, to_bytes
 from hraft.errors import HraftError
+from hraft.operating_system.shell import RECODES_OUTPUT
 
 if TYPE_CHECKING:
     from hraft.cli.store.model_check import ModelCheck
@@ -215,4 +216,6 @@ def export_keys(session: Session, prefix: str, kind: str, revision: int | None, 
         data = file_of(found, kind, warn)
     except ValueError as error:
         session.fail(HraftError(str(error)))
+    if RECODES_OUTPUT and not data.isascii():
+        warn("before version 7.4, `>` in PowerShell damages characters outside of ASCII; --format json has none")
     session.printing.raw(data)

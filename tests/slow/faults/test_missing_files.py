@@ -62,6 +62,7 @@ def simulated_machine():
         patch.setattr("hraft.server.service.node_api", lambda *_, **__: None)
         patch.setattr("hraft.storage.files.fdatasync", id)
         patch.setattr("hraft.storage.files.fsync", id)
+        patch.setattr("hraft.storage.files.fsync_directory", id)
         yield
 
 
