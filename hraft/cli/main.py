@@ -24,6 +24,7 @@ from hraft import __version__, limits
 from hraft.cli.duration_options import Seconds
 from hraft.cli.printing import BROKEN_PIPE, OutputFailed, Printing, complain, discard, output
 from hraft.errors import in_words, printable
+from hraft.operating_system.shell import keep_all_characters
 
 #: Exit codes. They differ from those of results, such as 1 for a key that does not exist.
 FAILED, OUTPUT_FAILED = 5, 8
@@ -130,6 +131,7 @@ class CommandLine(click.Group):
     def main(self, *arguments: Any, **options: Any) -> NoReturn:
         """Run the command and exit. Click would exit with 1 if stdout cannot be written, which means "no" here."""
         _open_closed_streams()
+        keep_all_characters()
         if isinstance(sys.stdout, io.TextIOWrapper):
             # A key or value can contain characters that the encoding of the terminal lacks.
             sys.stdout.reconfigure(errors="backslashreplace")

@@ -62,11 +62,13 @@ def _first_line(path: str) -> bytes:
 
 def start_program(start: Callable[[tuple[str, ...]], T], command: tuple[str, ...]) -> T:
     """Return `start(command)`. A script without "#!" is run by /bin/sh, as in a shell or a crontab. Raises OSError."""
+    if not IS_POSIX:  # By itself, Windows only finds .exe files, and not npm.cmd, for example.
+        return start((shutil.which(command[0]) or command[0], *command[1:]))
     try:
         return start(command)
     except OSError as error:
         path = shutil.which(command[0])
-        if error.errno != errno.ENOEXEC or not IS_POSIX or path is None or b"\0" in _first_line(path):
+        if error.errno != errno.ENOEXEC or path is None or b"\0" in _first_line(path):
             raise
     return start(("/bin/sh", "--", path, *command[1:]))
 

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import io
+import os
 import re
 import shlex
+import sys
 from pathlib import Path
 
 from hraft.operating_system import IS_POSIX
@@ -14,6 +17,13 @@ PROGRAMS_FOLDER, PROGRAM_SUFFIX = ("bin", "") if IS_POSIX else ("Scripts", ".exe
 RECODES_OUTPUT = not IS_POSIX
 #: What a user presses to end the input.
 END_OF_INPUT = "Enter and Ctrl-D" if IS_POSIX else "Enter, Ctrl-Z and Enter"
+
+
+def keep_all_characters() -> None:
+    """Print UTF-8 into pipes and files on Windows, too. Its code pages lack most characters of keys."""
+    for stream in () if IS_POSIX or "PYTHONIOENCODING" in os.environ else (sys.stdout, sys.stderr):
+        if isinstance(stream, io.TextIOWrapper):
+            stream.reconfigure(encoding="utf-8", errors=stream.errors)
 
 
 def quote(word: str) -> str:

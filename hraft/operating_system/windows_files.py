@@ -15,8 +15,8 @@ assert sys.platform == "win32"  # For the type checker.
 
 #: A removed file can keep its name until it is closed. So it first gets a name with this end.
 _REMOVED = ".hraft-removed"
-#: Virus scanners open new files for a moment, which prevents a renaming.
-_RETRY_SECONDS = (0.01, 0.03, 0.1, 0.3, 1.0)
+#: Other programs, such as virus scanners, open files in a way that prevents a renaming. The node waits as for a slow disk.
+_RETRY_SECONDS = (0.01, 0.03, 0.1, 0.3, *[0.5] * 60)
 #: One for the position of each descriptor.
 _position_locks: defaultdict[int, Lock] = defaultdict(Lock)
 
@@ -71,10 +71,13 @@ def remove(path: str) -> None:
 def replace(old: str, new: str) -> None:
     """`old` may be open. This fails if `new` stays open."""
     for seconds in _RETRY_SECONDS:
-        with suppress(PermissionError):
+        try:
             return os.replace(old, new)
+        except PermissionError:
+            if os.path.isdir(new):
+                raise
         time.sleep(seconds)
-    return os.replace(old, new)
+    raise PermissionError(errno.EACCES, "another program keeps the file open, or it is protected", old, None, new)
 
 
 def lock(descriptor: int) -> None:

@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.real_starts, pytest.mark.usefixtures("may_block")]
 
 
 def python(*words, code=0):
-    done = subprocess.run([sys.executable, *map(str, words)], input="", capture_output=True, text=True, timeout=120)
+    done = subprocess.run([sys.executable, *map(str, words)], input="", capture_output=True, encoding="utf-8", timeout=120)
     assert done.returncode == code, done.stdout + done.stderr
     assert "Traceback" not in done.stderr
     return done.stdout + done.stderr
@@ -67,9 +67,10 @@ def test_a_node_has_its_directory_and_its_port_for_itself_until_an_orderly_stop(
 
 def test_keys_and_values_arrive_as_they_are_passed(hraft_node):
     with BlockingClient() as client:
-        for word in ("pa$$word", "*", "~/%PATH% Zoë"):
+        for word in ("pa$$word", "*", "~/%PATH% Łódź"):
             hraft("put", word, word)
             assert client.get(word).text == word
+    assert "Łódź" in hraft("ls")
 
 
 @pytest.mark.parametrize("command", [["lock", "job"], ["once", "job", "--every", "1h"]])
@@ -172,3 +173,16 @@ def test_threads_read_a_file_that_is_renamed_and_removed_while_it_is_open(tmp_pa
         replace_file(disk, str(tmp_path), "b", b"new")
         assert b"".join(pool.map(lambda offset: file.read(offset % 256, 1), range(2560))) == bytes(range(256)) * 10
     assert {path.name: path.read_bytes() for path in tmp_path.iterdir()} == {"b": b"new"}
+
+
+def test_a_removal_waits_for_another_program_that_reads_the_file(tmp_path, monkeypatch):
+    def pause(seconds):
+        pauses.append(seconds)
+        if sum(pauses) > 20:
+            reader.close()
+
+    pauses = []
+    monkeypatch.setattr("time.sleep", pause)
+    with (tmp_path / "a").open("w") as reader:
+        LocalFileSystem().remove(f"{tmp_path}/a")
+    assert list(tmp_path.iterdir()) == []

@@ -325,7 +325,9 @@ class CommandRunner:
 
     def __init__(self, command: tuple[str, ...]) -> None:
         if not hasattr(os, "posix_spawnp"):
-            raise click.UsageError("this system cannot stop a command in time when its lock is lost; use Linux, macOS or WSL")
+            raise click.UsageError(
+                "this system cannot stop a command in time when its lock is lost; use WSL or the Python client"
+            )
         processes.check_program(command)
         self._command = command
         self._is_started = False
