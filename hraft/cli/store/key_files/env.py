@@ -37,8 +37,8 @@ def read_env(text: str, warn: Warn) -> Iterator[Entry]:
         empty_lines_count = binding.original.string.removesuffix(written).count("\n")
         where = f"line {binding.original.line + empty_lines_count}"
         if binding.error or (binding.key is not None and binding.value is None):
-            name, *value = re.split("[=:]", written.splitlines()[0], maxsplit=1)  # The value may be a secret.
-            raise ValueError(f"{where} is not like NAME=value: {quoted(name)}{'; check its = and its quotes' if value else ''}")
+            name, *rest = re.split("[=:]", written.splitlines()[0], maxsplit=1)  # The value may be a secret.
+            raise ValueError(f"{where} is not like NAME=value: {quoted(name)}{'; check its = and its quotes' if rest else ''}")
         if binding.key is None or binding.value is None:
             continue
         found = _QUOTED.match(written)

@@ -159,7 +159,7 @@ def _value_of(node: yaml.Node, doubts: dict[str, None]) -> Any:
         return [_value_of(item, doubts) for item in node.value]
     kind, text = node.tag.removeprefix(_TAG), _text_of(node)
     if kind == "null":
-        if not text and _LOST_VALUE.match(node.end_mark.buffer, node.end_mark.pointer):
+        if not text and _LOST_VALUE.match(node.end_mark.buffer or "", node.end_mark.pointer):
             doubts[f"line {node.start_mark.line + 1}: the value is null; put one that begins with # in quotes"] = None
         return None
     if kind == "bool" and text.lower() in ("true", "false"):
