@@ -23,7 +23,7 @@ from twisted.protocols.policies import ProtocolWrapper
 
 from hraft.errors import BadAddress, PortUnusable
 from hraft.net.addresses import Address, Endpoint
-from hraft.operating_system.network import TCP_NOTSENT_LOWAT, allow_restart, socket_error_text
+from hraft.operating_system.network import TCP_NOTSENT_LOWAT, allow_restart, skip_reset_connections, socket_error_text
 
 #: Connections that the kernel keeps while the reactor is busy.
 BACKLOG_CONNECTIONS_COUNT = 4096
@@ -155,6 +155,7 @@ def _adopt(reactor: Any, bound: socket.socket, factory: IProtocolFactory) -> ILi
     with bound:
         port: IListeningPort = reactor.adoptStreamPort(bound.fileno(), bound.family, factory)
     _accept_few_at_a_time(port)
+    skip_reset_connections(port)
     return port
 
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import socket
 import sys
+from typing import Any
 
 from hraft.operating_system import IS_LINUX, IS_POSIX
 
@@ -44,3 +46,21 @@ def allow_restart(listener: socket.socket) -> None:
     """
     if IS_POSIX:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+
+
+class _WindowsListener(socket.socket):
+    __slots__ = ()
+
+    def accept(self) -> tuple[socket.socket, Any]:
+        try:
+            return super().accept()
+        except OSError as error:
+            if error.errno in (errno.ECONNRESET, errno.ENOTCONN):
+                raise BlockingIOError(errno.EWOULDBLOCK, "the connection has ended") from error
+            raise
+
+
+def skip_reset_connections(port: Any) -> None:
+    """On Windows, `accept` fails for a connection that was reset while it waited. A port of Twisted would log a traceback."""
+    if not IS_POSIX and hasattr(port, "socket"):
+        port.socket.__class__ = _WindowsListener

@@ -3,15 +3,23 @@
 import os
 import re
 import signal
+import socket
+import struct
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 
 import pytest
+import pytest_twisted
+from twisted.internet import reactor
+from twisted.internet.protocol import Factory
+from twisted.logger import capturedLogs
 
 from hraft import BlockingClient
 from hraft.errors import DirectoryUnusable
+from hraft.net.addresses import parse_listening
+from hraft.net.sockets import listen
 from hraft.operating_system import IS_POSIX
 from hraft.storage.directory import lock_directory
 from hraft.storage.files import LocalFileSystem, replace_file
@@ -186,3 +194,16 @@ def test_a_removal_waits_for_another_program_that_reads_the_file(tmp_path, monke
     with (tmp_path / "a").open("w") as reader:
         LocalFileSystem().remove(f"{tmp_path}/a")
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest_twisted.ensureDeferred
+async def test_a_connection_that_is_reset_before_it_is_accepted_is_no_error():
+    factory = Factory()
+    factory.buildProtocol = lambda address: None
+    listener = listen(reactor, parse_listening("127.0.0.1:0"), factory)
+    with socket.create_connection(("127.0.0.1", listener.port)) as client:
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii" if IS_POSIX else "hh", 1, 0))
+    with capturedLogs() as events:
+        listener._ports[0].doRead()
+    await listener.stop()
+    assert events == []

@@ -14,11 +14,8 @@ import pytest
 
 from tests.support.processes import PATIENCE_SECONDS, ProcessCluster, wait_until
 
-#: Runs the command without what Windows lacks, and with a short grace period.
+#: Runs the command with a short grace period.
 HRAFT = """
-import os, signal, sys
-sys.modules["fcntl"] = None
-del signal.SIGHUP, signal.SIGQUIT, os.environb
 from hraft.cli import processes
 processes.GRACE_SECONDS = 0.5
 from hraft.__main__ import main
