@@ -46,6 +46,7 @@ nav:
   - When to use hraft: index.md
   - Tutorial: tutorial.md
   - Concepts: concepts.md
+  - Learning Raft: raft.md
   - How-to guides:
       - Recipes: recipes.md
       - Celery and rate limits: libraries.md
@@ -69,9 +70,9 @@ nav:
       - Clients of etcd: etcd.md
   - Background:
       - Performance: performance.md
-      - Raft, and where we differ: raft.md
   - Contributing:
       - Architecture: architecture.md
+      - Where hraft differs from Raft: raft-deviations.md
       - Files on disk: disk-format.md
       - Protocol between nodes: wire-format.md
       - Testing: testing.md

@@ -81,6 +81,7 @@ SUBCOMMANDS: dict[str, dict[str, tuple[str, str, str]]] = {
         "certs": ("security.certs", "certs", "Create certificates for TLS."),
     },
     "Other": {
+        "study": ("study", "study", "Step through elections, writes and repairs of Raft."),
         "completion": ("completion", "completion", "Print the completion script for a shell."),
         "version": ("completion", "version", "Print the version."),
     },

@@ -54,6 +54,8 @@ class EventHistory:
 
 
 _log = Logger()
+#: How many votes are remembered, so that none is logged twice: several for each member.
+_DECISIONS_COUNT = 256
 
 
 class EventLog:
@@ -63,6 +65,7 @@ class EventLog:
         self._node_id = node_id
         self._leadership: tuple[Role, int, str | None] | None = None
         self._wiped_peers: tuple[str, ...] = ()
+        self._decisions: deque[str] = deque(maxlen=_DECISIONS_COUNT)
         #: This node has just created its cluster.
         self._is_new = False
         #: The last entry that was in the log before this start.
@@ -130,6 +133,12 @@ class EventLog:
         )
 
     # --- Raft ------------------------------------------------------------------------------------
+
+    def decided(self, words: str) -> None:
+        """Log a vote or dropped entries once. A node that hears no leader repeats its request for as long as that lasts."""
+        if words not in self._decisions:
+            self._decisions.append(words)
+            _log.info("{node}: {event}", node=self._node_id, event=words)
 
     def stepped_down(self, term: int, has_majority: bool) -> None:
         """Log why this leader has given up its term by itself. With a majority, only a stalled disk makes it do so."""

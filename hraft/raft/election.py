@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from hraft.errors import BadMessage
 from hraft.raft import leader, quorum
+from hraft.raft.explanations import explain_vote
 from hraft.raft.quorum import VoteResult
 from hraft.raft.state import Campaign, RaftState
 from hraft.raft.types import (
@@ -139,6 +140,7 @@ def on_pre_vote(state: RaftState, candidate: str, request: PreVote) -> None:
         and not state.has_leader_contact
         and _is_up_to_date(state, EntryId(request.last_log_term, request.last_log_index))
     )
+    explain_vote(state, candidate, request, is_granted)
     # When granted, the response repeats the requested term, so that a voter with a stale term can be part of the quorum (E13).
     state.outbox.send(candidate, PreVoteResponse(request.term if is_granted else state.term, is_granted))
 
@@ -160,6 +162,7 @@ def on_request_vote(state: RaftState, candidate: str, request: RequestVote) -> N
     """Vote for at most one candidate per term, if its log is up to date. The vote is saved before it is sent (E1, E2)."""
     is_free = state.hard_state.voted_for in (None, candidate)
     is_granted = is_free and _is_up_to_date(state, EntryId(request.last_log_term, request.last_log_index))
+    explain_vote(state, candidate, request, is_granted)
     if is_granted:
         state.become_follower(state.term, None)
         state.hard_state = HardState(state.term, voted_for=candidate)

@@ -12,6 +12,7 @@ from hraft.errors import BadMessage, NotLeader, ProposalDropped, ReadFailed
 from hraft.feature_level import FEATURE_LEVEL
 from hraft.raft import election, follower, leader, membership, quorum
 from hraft.raft.codec import new_entry
+from hraft.raft.explanations import explain_vote
 from hraft.raft.state import Leadership, RaftState
 from hraft.raft.types import (
     INITIAL_HARD_STATE,
@@ -106,6 +107,7 @@ class RaftNode:
     def step(self, envelope: Envelope) -> str | None:
         """Handle one message from a peer. Return why it was dropped, or None; no message can make this raise."""
         state, sender = self.state, envelope.sender
+        state.decision = ""
         if envelope.to != state.node_id or sender == state.node_id:
             return f"a message from {sender} to {envelope.to} arrived at {state.node_id}"
         try:
@@ -129,6 +131,7 @@ class RaftNode:
             election.on_pre_vote_response(state, sender, message)
             return
         if isinstance(message, RequestVote) and not message.leadership_transfer and state.has_leader_contact:
+            explain_vote(state, sender, message)
             return  # Leader stickiness: not even the term is adopted (Section 4.2.3, E17).
         if message.term > term:
             is_from_leader = isinstance(message, (AppendEntries, InstallSnapshot))
@@ -145,6 +148,7 @@ class RaftNode:
         if isinstance(message, (AppendEntries, InstallSnapshot)):
             follower.refuse_stale(self.state, sender, message)
         elif isinstance(message, RequestVote):
+            explain_vote(self.state, sender, message)
             self.state.outbox.send(sender, RequestVoteResponse(self.state.term, False))
 
     def saved(self, number: int) -> None:

@@ -142,6 +142,8 @@ class RaftState:
         self.outbox = Outbox(node_id)
         self.restore: Snapshot | None = None
         self.ready_reads: list[ReadReady] = []
+        #: The vote or the dropped entries of the last message, in words for people. Usually empty.
+        self.decision = ""
         self.reset_election_timer()
 
     @property

@@ -19,7 +19,8 @@ from hashlib import sha256
 
 from hraft.errors import ChangeRefused, NotLeader, ProposalDropped, ReadFailed
 from hraft.raft.types import EntryKind, Envelope, InstallSnapshot, InvariantBroken, Role, Settings, require
-from tests.raft.raft_cluster import Cluster, Server, voters
+from hraft.study.cluster import Server, voters
+from tests.raft.raft_cluster import Cluster
 
 CHAOS_TICKS = 200
 RECOVERY_TIMEOUTS = 40

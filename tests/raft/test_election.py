@@ -17,7 +17,8 @@ from hraft.raft.types import (
     Role,
     TimeoutNow,
 )
-from tests.raft.raft_cluster import Cluster, voters
+from hraft.study.cluster import voters
+from tests.raft.raft_cluster import Cluster
 from tests.support.raft_solo import Solo, accepted, append, command, heartbeat, log_of, of_kind
 
 FIVE = voters("n1", "n2", "n3", "n4", "n5")

@@ -18,7 +18,7 @@ from hraft.raft.types import (
     Snapshot,
     TimeoutNow,
 )
-from tests.raft.raft_cluster import voters
+from hraft.study.cluster import voters
 from tests.support.raft_solo import Solo, append, command, heartbeat, log_of
 
 

@@ -22,7 +22,8 @@ from hraft.raft.types import (
     Snapshot,
     TimeoutNow,
 )
-from tests.raft.raft_cluster import Cluster, voters
+from hraft.study.cluster import voters
+from tests.raft.raft_cluster import Cluster
 from tests.support.raft_solo import (
     THREE,
     Solo,

@@ -26,7 +26,7 @@ from hraft.raft.types import (
     TimeoutNow,
     size_of,
 )
-from tests.raft.raft_cluster import Disk, first_entry, voters
+from hraft.study.cluster import Disk, first_entry, voters
 from tests.support.raft_solo import command, configuration_entry
 
 

@@ -20,7 +20,8 @@ from hraft.raft.types import (
     Role,
     Snapshot,
 )
-from tests.raft.raft_cluster import Cluster, voters
+from hraft.study.cluster import voters
+from tests.raft.raft_cluster import Cluster
 from tests.support.raft_solo import Solo, accepted, append, command, configuration_entry, heartbeat, log_of, of_kind
 
 THREE = voters("n1", "n2", "n3")

@@ -30,7 +30,8 @@ from hraft.raft.types import (
     Snapshot,
     TimeoutNow,
 )
-from tests.raft.raft_cluster import Cluster, Disk, voters
+from hraft.study.cluster import Disk, voters
+from tests.raft.raft_cluster import Cluster
 from tests.support.raft_solo import THREE, Solo, accepted, append, asks_for, command, compacted_leader, heartbeat, log_of, of_kind
 
 

@@ -25,7 +25,7 @@ from hraft.raft.types import (
     Snapshot,
     TimeoutNow,
 )
-from tests.raft.raft_cluster import SETTINGS, voters
+from hraft.study.cluster import SETTINGS, voters
 from tests.support.raft_actions import BEGINNINGS, act, begin
 from tests.support.raft_solo import Solo, command, log_of
 

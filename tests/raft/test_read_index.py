@@ -11,7 +11,8 @@ from hypothesis import strategies as st
 from hraft.errors import NotLeader, ReadFailed
 from hraft.raft.read_index import ReadIndexRequests
 from hraft.raft.types import AppendEntries, ReadReady, Role, Settings
-from tests.raft.raft_cluster import Cluster, voters
+from hraft.study.cluster import voters
+from tests.raft.raft_cluster import Cluster
 from tests.support.raft_solo import Solo, accepted, heartbeat, log_of, of_kind
 
 FIVE = voters("n1", "n2", "n3", "n4", "n5")

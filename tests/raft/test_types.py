@@ -17,7 +17,7 @@ from hraft.raft.types import (
     Configuration,
     Settings,
 )
-from tests.raft.raft_cluster import voters
+from hraft.study.cluster import voters
 
 NAMES = ("a", "b", "c", "d", "e")
 

@@ -8,7 +8,7 @@ from hraft.raft.types import (
     HardState,
     Snapshot,
 )
-from tests.raft.raft_cluster import voters
+from hraft.study.cluster import voters
 from tests.support.raft_solo import Solo, command, log_of
 
 BEGINNINGS = ("new", "follower", "learner", "behind a snapshot", "candidate", "leader", "alone", "leader of many")

@@ -28,7 +28,7 @@ from hraft.raft.types import (
     Settings,
     Snapshot,
 )
-from tests.raft.raft_cluster import SETTINGS, first_entry, voters
+from hraft.study.cluster import SETTINGS, first_entry, voters
 
 THREE = voters("n1", "n2", "n3")
 Sent = tuple[str, Message]

@@ -8,6 +8,7 @@ import re
 import shlex
 import subprocess
 import sys
+from functools import partial
 
 import pytest
 
@@ -48,14 +49,29 @@ def test_first_steps(cluster: ProcessCluster) -> None:
 @needs_program("curl")
 def test_readme_with_curl(cluster: ProcessCluster) -> None:
     """The requests of the README get the responses that are shown there."""
-    nodes = cluster.start(2, *PATIENT)
-    commands = re.findall(r"^    (curl .*?)(?: +# (.*)\.\.\.}$|$)", README.read_text("utf-8"), re.MULTILINE)
-    assert len(commands) == 2
-    for command, shown in commands:
+
+    def localised(command):
         for number, node in enumerate(nodes):
-            command = command.replace(f"localhost:{11000 + number}", f"localhost:{node.http_port}")
-        answer = subprocess.run(shlex.split(command), check=True, capture_output=True, text=True).stdout
-        assert answer.startswith(shown or '{"key":"colour","revision":'), answer
+            command = command.replace(f":{11000 + number}", f":{node.http_port}").replace(
+                f":{12000 + number}", f":{node.raft_port}"
+            )
+        return [word.replace("~", str(cluster.folder)) for word in shlex.split(command)]
+
+    def prints(command, shown):
+        return subprocess.check_output(localised(command), text=True) == shown
+
+    text, nodes = README.read_text("utf-8"), [cluster.node() for _ in range(3)]
+    for node, options in zip(nodes, re.findall(r"^    \.venv/bin/twist hraft (.*)", text, re.MULTILINE), strict=True):
+        defaults = "" if "--haddr" in options else "--haddr localhost:11000 --raddr localhost:12000 "
+        node.command = lambda options=defaults + options: [*cluster.twist, "hraft", *localised(options)]
+        node.start().wait_until_started()
+    commands = re.findall(r"^    (curl .*?)(?: +# (.*))?$", text, re.MULTILINE)
+    assert len(commands) == 4
+    for number, (command, shown) in enumerate(commands):
+        if number == 2:
+            nodes[0].kill()
+        wait_until(partial(prints, command, shown), command)  # A person is slower than the followers.
+    wait_until(lambda: any("its vote for term" in node.log() for node in nodes), "a vote is logged")
 
 
 @needs_program("curl")
@@ -79,7 +95,7 @@ def test_readme_programs(cluster: ProcessCluster) -> None:
     """The Python example of the README runs when pasted."""
     node = cluster.node().start().wait_until_started()
     environment = {**cluster.environment, "HRAFT_ENDPOINTS": f"http://{node.http_address}"}
-    for printed in ("50\n", "100\n"):
+    for printed in ["50 rows\n"] * 2:
         command = [sys.executable, "-c", PROGRAM]
         done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=PATIENCE_SECONDS)
         assert (done.returncode, done.stdout) == (0, printed), done.stderr

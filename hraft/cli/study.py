@@ -1,0 +1,90 @@
+"""`hraft study`: plays a story, a file of steps, or what a student types."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable, Iterator
+
+import click
+
+from hraft.errors import printable
+from hraft.kv.json_input import in_utf8
+from hraft.study import stories
+from hraft.study.notation import LEGEND, table_of
+from hraft.study.stage import Stage, WrongStep, steps_in
+
+_FILE_BYTES = 1024 * 1024
+
+
+@click.command()
+@click.argument("story", required=False)
+def study(story: str | None) -> None:
+    """Step through Raft, on the code that also runs a cluster. This needs no node.
+
+    Without STORY, list the stories. STORY can also be a file with one step in each line, or - to type the steps. The step `help`
+    lists them. On a terminal, a story waits for Enter after each step. The exit code is 2 if a step of a file or pipe is wrong.
+    """
+    known, is_terminal = stories(), sys.stdin.isatty() and sys.stdout.isatty()
+    if story is None:
+        for name, text in known.items():
+            _say(f"{name:20} {text.splitlines()[0].removeprefix('# ')}")
+        _say("\nBegin with `hraft study election`. With `hraft study -`, you type the steps.")
+    elif story == "-" and sys.stdin.isatty():
+        _say("Type steps such as `timeout n1` and `deliver`. `help` lists them, and `quit` ends.")
+        _play(enumerate(_typed(), 1), is_terminal=True, is_typed=True)
+    else:
+        _play(steps_in(known.get(story) or _read(story)), is_terminal)
+
+
+def _say(text: str) -> None:
+    click.echo(printable(text))
+
+
+def _read(name: str) -> str:
+    try:
+        with click.open_file(name, "rb") as file:
+            data = file.read(_FILE_BYTES + 1)
+        if len(data) > _FILE_BYTES:
+            raise click.UsageError("the steps may have at most 1 MiB")
+        return in_utf8(data).decode()
+    except OSError as error:
+        raise click.UsageError(f"{name!r} is neither a story nor a file ({error.strerror}); `hraft study` lists them") from error
+    except ValueError as error:
+        raise click.UsageError(f"{name!r} is not text; save it as UTF-8") from error
+
+
+def _typed(prompt: str = "> ") -> Iterator[str]:
+    while True:
+        click.echo(prompt, nl=False)
+        line = sys.stdin.buffer.readline().decode("utf-8", "replace")
+        if not line or line.strip() in ("q", "quit", "exit"):
+            return
+        yield line.strip()
+
+
+def _play(lines: Iterable[tuple[int, str]], is_terminal: bool, is_typed: bool = False) -> None:
+    stage, must_wait = Stage(), False
+    _say(f"{LEGEND}\n")
+    if is_typed:
+        _show(stage, [])
+    for number, line in lines:
+        if not line:
+            continue
+        if line == "quit" or (must_wait and next(_typed("(Enter goes on, q ends) "), None) is None):
+            return
+        is_step = not line.startswith("#")
+        must_wait = is_step and is_terminal and not is_typed
+        if not is_typed:
+            _say(f"> {line}" if is_step else line)
+        try:
+            if is_step:
+                _show(stage, stage.play(line))
+        except WrongStep as error:
+            if not is_terminal:
+                raise click.UsageError(f"line {number}: {error}") from error
+            _say(f"line {number}: {error}")
+
+
+def _show(stage: Stage, told: list[str]) -> None:
+    for line in (*told, "", *table_of(stage.cluster), ""):
+        _say(f"    {line}".rstrip())

@@ -1,0 +1,97 @@
+"""Entries, messages and whole clusters as text."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from hraft.raft.types import (
+    AppendEntries,
+    AppendEntriesResponse,
+    Entry,
+    EntryKind,
+    InstallSnapshot,
+    Message,
+    PreVote,
+    PreVoteResponse,
+    RequestVote,
+    RequestVoteResponse,
+    Save,
+)
+from hraft.study.cluster import Cluster, Server
+
+LEGEND = (
+    "3.2:x is entry 3 of term 2, with the command x. Below a message that arrives, indented, is what its receiver does.\n"
+    "The table has the term of each entry below its index, or s if a snapshot has replaced it."
+)
+#: The table shows the last entries.
+_COLUMNS_COUNT = 20
+TEXTS = {EntryKind.NOOP: "noop"}
+
+
+def text_of_entry(entry: Entry) -> str:
+    """`3.2:set` is entry 3 of term 2."""
+    if entry.configuration is not None:
+        members = [*entry.configuration.voters, *(f"({learner})" for learner in entry.configuration.learners)]
+        return f"{entry.index}.{entry.term}:[{' '.join(members)}]"
+    return f"{entry.index}.{entry.term}:{TEXTS.get(entry.kind) or entry.command.decode()}"
+
+
+def text_of(message: Message) -> str:
+    """A message on one line, without what is always so."""
+    if isinstance(message, AppendEntries):
+        entries = f" {', '.join(text_of_entry(entry) for entry in message.entries)}" if message.entries else " heartbeat"
+        read_round = f" round {message.read_round}" if message.read_round else ""
+        place = f"after {message.prev_log_index}.{message.prev_log_term}"
+        return f"AppendEntries term {message.term} {place}{entries} commit {message.leader_commit}{read_round}"
+    if isinstance(message, AppendEntriesResponse):
+        read_round = f" round {message.read_round}" if message.read_round else ""
+        if message.success:
+            return f"AppendEntriesResponse term {message.term} match {message.match_index}{read_round}"
+        hint = f"conflict {message.conflict_index}.{message.conflict_term} last {message.last_log_index}"
+        return f"AppendEntriesResponse term {message.term} refused {message.prev_log_index}: {hint}{read_round}"
+    if isinstance(message, InstallSnapshot):
+        return f"InstallSnapshot term {message.term} of {message.snapshot.index}.{message.snapshot.term}"
+    if isinstance(message, PreVoteResponse | RequestVoteResponse):
+        return f"{type(message).__name__} term {message.term} {'granted' if message.vote_granted else 'refused'}"
+    if isinstance(message, PreVote | RequestVote):
+        transfer = " transfer" if isinstance(message, RequestVote) and message.leadership_transfer else ""
+        return f"{type(message).__name__} term {message.term} last {message.last_log_index}.{message.last_log_term}{transfer}"
+    words = [f"{name} {getattr(message, name)}" for name in message.__struct_fields__]
+    return f"{type(message).__name__} {' '.join(words)}"
+
+
+def text_of_save(save: Save) -> str:
+    """What a save would put on disk."""
+    words = [f"term {save.hard_state.term}"]
+    if save.hard_state.voted_for:
+        words.append(f"vote {save.hard_state.voted_for}")
+    if save.install:
+        words.append(f"install {save.install.snapshot.index}" + (" keep the rest" if save.install.keep_suffix else ""))
+    if save.truncate_from is not None:
+        words.append(f"truncate from {save.truncate_from}")
+    words += [text_of_entry(entry) for entry in save.entries]
+    return " ".join(words)
+
+
+def table_of(cluster: Cluster) -> list[str]:
+    """Return the state of all nodes, and the messages that wait for them. For a node that is down, it is that of its disk."""
+    servers, waiting = cluster.servers.values(), Counter(envelope.to for envelope in cluster.wire)
+    last_index = max((server.node or server.disk).last_index for server in servers)
+    indexes = range(max(1, last_index - _COLUMNS_COUNT + 1), last_index + 1)
+    rows = [["node", "role", "term", "vote", "commit", "inbox", "log", *map(str, indexes)]]
+    for server in servers:
+        node = server.node
+        state = (node.state if node else server.disk).hard_state
+        role, commit = (node.role.value, node.commit_index) if node else ("down", "-")
+        cells = server.name, role, state.term, state.voted_for or "-", commit, waiting[server.name], ""
+        rows.append([*map(str, cells), *(_term_at(server, index) for index in indexes)])
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
+
+
+def _term_at(server: Server, index: int) -> str:
+    log = server.node.state.log if server.node else server.disk
+    if index <= log.base.index:
+        return "s"
+    entry = log.entry_at(index) if index <= log.last_index else None
+    return "" if entry is None else str(entry.term)

@@ -1,0 +1,107 @@
+"""`hraft study`, and the page that teaches with it."""
+
+import os
+import re
+import subprocess
+import sys
+from contextlib import suppress
+from pkgutil import resolve_name
+from random import Random
+
+import pytest
+from click.testing import CliRunner
+
+from hraft.cli.main import main
+from hraft.study import stories
+from hraft.study.notation import table_of
+from hraft.study.stage import STEPS, Stage, WrongStep
+from tests.support.paths import ROOT
+from tests.support.requirements import needs_posix
+
+PAGE = (ROOT / "docs" / "raft.md").read_text("utf-8")
+
+
+def study(*words, typed=None, code=0):
+    result = CliRunner().invoke(main, ["study", *words], input=typed, catch_exceptions=False)
+    assert result.exit_code == code, result.output
+    return result.output
+
+
+def test_each_story_is_listed_and_plays_into_a_pipe():
+    for name in stories():
+        assert re.search(rf"^{name} +\w.*\.$", study(), re.MULTILINE)
+        assert " leader " in study(name)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_a_file_as_people_save_it(tmp_path, encoding):
+    (tmp_path / "steps").write_bytes("# mine\r\n\r\n    timeout  n2  # first\r\n    settle".encode(encoding))
+    assert re.search(r"n2 +leader +2 ", study(str(tmp_path / "steps")))
+
+
+@pytest.mark.parametrize(
+    "step",
+    [
+        "timeot n1",
+        "timeout",
+        "timeout n9",
+        "tick n1 x",
+        "tick n1 999999999",
+        "tick n3",
+        "save n1",
+        "voters a:3,2",
+        "play",
+        "  oops",
+    ],
+)
+def test_a_wrong_step_has_its_line(step):
+    assert "line 2: " in study("-", typed=f"crash n3\n{step}\n", code=2)
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_no_steps_break_the_stage_or_raft(seed):
+    chance, stage = Random(seed), Stage()
+    verbs = [*STEPS, *["timeout", "deliver", "settle", "propose", "restart", "pass-time"] * 3]
+    for _ in range(500):
+        verb, words = chance.choice(verbs), chance.choices(["n1", "n2", "n3", "n4", "11"], k=chance.randrange(3))
+        with suppress(WrongStep):
+            stage.play(" ".join([verb, *words]) if verb != "voters" else "help")
+        assert len(table_of(stage.cluster)) > 3
+
+
+@needs_posix
+@pytest.mark.parametrize(
+    ("story", "typed", "shown", "absent"),
+    [("-", b"oops\ntimeout n1\nquit\n", "line 1: .*pre-candidate", "Error"), ("election", b"\nq\n", "> timeout n1", "> deliver")],
+)
+def test_a_terminal_waits_and_goes_on_after_a_wrong_step(story, typed, shown, absent):
+    keyboard, terminal = os.openpty()
+    printed = b""
+    with subprocess.Popen([sys.executable, "-m", "hraft", "study", story], stdin=terminal, stdout=terminal) as process:
+        os.close(terminal)
+        os.write(keyboard, typed)
+        with suppress(OSError):
+            while data := os.read(keyboard, 4096):
+                printed += data
+    os.close(keyboard)
+    assert process.returncode == 0
+    assert re.search(shown, printed.decode(), re.DOTALL)
+    assert absent not in printed.decode()
+
+
+def test_the_functions_for_the_rules_of_figure_2_exist():
+    names = re.findall(r"`(\w+\.[\w.]+)`", PAGE.partition("## The rules")[2].partition("\n## ")[0])
+    assert len(names) > 20
+    assert all(callable(resolve_name(f"hraft.raft.{name}")) for name in names)
+
+
+def test_the_page_quotes_what_its_stories_print():
+    sections = re.findall(r"^    hraft study ([\w-]+)\n(.*?)\n## ", PAGE, re.MULTILINE | re.DOTALL)
+    assert len(sections) == 4
+    for name, text in sections:
+        printed = set(map(str.strip, study(name).splitlines()))
+        assert {line.strip() for line in text.splitlines() if line.startswith("    ")} - printed == set()
+
+
+def test_the_steps_of_the_page_end_with_a_refused_vote():
+    assert re.search("n2 refused n3 .* less up to date", study("-", typed=re.search(r"```text\n(.*?)```", PAGE, re.DOTALL)[1]))
