@@ -62,6 +62,7 @@ nav:
   - Reference:
       - Python client: client.md
       - Python API: reference.md
+      - Classes and methods: api.md
       - The hraft command: command-line.md
       - Options and variables: options.md
       - HTTP API: http-api.md

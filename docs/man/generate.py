@@ -1,6 +1,6 @@
 """The manual pages and the lists in docs/, made from the code.
 
-python docs/man/generate.py            write docs/man/*.1, and the ends of docs/options.md and docs/metrics.md
+python docs/man/generate.py            write docs/man/*.1, and the ends of options.md, metrics.md and api.md in docs/
 python docs/man/generate.py --check    only say whether they are what would be written (exit status 1 if not)
 """
 
@@ -14,6 +14,7 @@ from typing import Any
 
 import click
 import lists
+import python_api
 
 from hraft import __version__
 from hraft.cli.main import CommandLine
@@ -33,7 +34,11 @@ MARK = "<!-- docs/man/generate.py writes the rest of this page. -->\n"
 def pages() -> dict[str, str]:
     """Each page's file name and text."""
     texts = {"hraft.1": _page(_of_hraft()), "twist-hraft.1": _page(_of_twist())}
-    for name, lines in (("../options.md", lists.options()), ("../metrics.md", lists.metrics())):
+    for name, lines in (
+        ("../options.md", lists.options()),
+        ("../metrics.md", lists.metrics()),
+        ("../api.md", python_api.reference()),
+    ):
         texts[name] = (FOLDER / name).read_text("utf-8").partition(MARK)[0] + MARK + _page(lines)
     return texts
 

@@ -50,6 +50,11 @@ def test_importing_the_package_is_cheap() -> None:
     assert "[]\n" == subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout
 
 
+def test_a_script_without_pytest_can_use_the_classes_for_tests() -> None:
+    script = "import sys; sys.modules['pytest'] = None; from hraft.testing import Cluster, NodeProcess"
+    subprocess.run([sys.executable, "-c", script], check=True)
+
+
 def test_the_reference_lists_every_public_name() -> None:
     """docs/reference.md documents each name once, and nothing that is private."""
     names, _, results = (DOCS / "reference.md").read_text("utf-8").partition("## Results")
