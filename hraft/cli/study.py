@@ -78,13 +78,13 @@ def _play(lines: Iterable[tuple[int, str]], is_terminal: bool, is_typed: bool = 
             _say(f"> {line}" if is_step else line)
         try:
             if is_step:
-                _show(stage, stage.play(line))
+                _show(stage, stage.play(line), has_table=not line.startswith(("help", "entries-per-message")))
         except WrongStep as error:
             if not is_terminal:
                 raise click.UsageError(f"line {number}: {error}") from error
             _say(f"line {number}: {error}")
 
 
-def _show(stage: Stage, told: list[str]) -> None:
-    for line in (*told, "", *table_of(stage.cluster), ""):
+def _show(stage: Stage, told: list[str], has_table: bool = True) -> None:
+    for line in (*told, "", *table_of(stage.cluster), "") if has_table else told:
         _say(f"    {line}".rstrip())

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from hraft.raft.state import RaftState
-from hraft.raft.types import PreVote, RequestVote
+from hraft.raft.types import Entry, PreVote, RequestVote
 
 
 def explain_vote(state: RaftState, candidate: str, request: PreVote | RequestVote, is_granted: bool = False) -> None:
     """Note a vote with its reason. The words are the same as long as a candidate repeats its request."""
     kind = "pre-vote" if isinstance(request, PreVote) else "vote"
-    reason = "its log is at least as up to date as this node's" if is_granted else _reason_for_refusal(state, candidate, request)
+    reason = f"the log of {candidate} is up to date" if is_granted else _reason_for_refusal(state, candidate, request)
     state.decision = f"{'granted' if is_granted else 'refused'} {candidate} its {kind} for term {request.term}: {reason}"
 
 
@@ -22,12 +22,20 @@ def _reason_for_refusal(state: RaftState, candidate: str, request: PreVote | Req
         return f"this node has voted for {state.hard_state.voted_for}"
     if not state.log.last_index:
         return "this node has an empty log"
-    return f"its log, with the last entry {request.last_log_index} of term {request.last_log_term}, is less up to date"
+    return (
+        f"the log of {candidate} is less up to date: it ends with entry {request.last_log_index} of term {request.last_log_term}"
+    )
 
 
-def explain_drop(state: RaftState, first_index: int, instead: str) -> None:
-    """Note that the entries from this index on give way to what the leader has `instead`."""
-    last_index = state.log.last_index
-    if first_index <= last_index:
-        entries = f"entry {first_index}" if first_index == last_index else f"entries {first_index} to {last_index}"
-        state.decision = f"dropped its {entries}: the leader {state.leader_id} of term {state.term} has {instead}"
+def explain_drop(state: RaftState, theirs: Entry) -> None:
+    """Note that the end of the log gives way to this entry of the leader."""
+    last_index, leader = state.log.last_index, f"the leader {state.leader_id} of term {state.term}"
+    entries = f"entry {last_index}" if theirs.index == last_index else f"entries {theirs.index} to {last_index}"
+    state.decision = f"dropped its {entries}: {leader} has an entry {theirs.index} of term {theirs.term}"
+
+
+def explain_replacement(state: RaftState, snapshot_index: int) -> None:
+    """Note that a snapshot takes the place of the whole log. It does not say which of the entries it contains."""
+    if state.log.last_index:
+        snapshot = f"a snapshot of the leader {state.leader_id} up to entry {snapshot_index}"
+        state.decision = f"replaced its log, which ended at entry {state.log.last_index}, with {snapshot}"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from hraft.errors import BadMessage
-from hraft.raft.explanations import explain_drop
+from hraft.raft.explanations import explain_drop, explain_replacement
 from hraft.raft.state import RaftState
 from hraft.raft.types import (
     AppendEntries,
@@ -129,7 +129,7 @@ def _append(state: RaftState, entries: tuple[Entry, ...]) -> None:
                 continue
             if entry.index <= state.commit_index:
                 raise BadMessage(f"entry {entry.index} would replace a committed one")
-            explain_drop(state, entry.index, f"an entry {entry.index} of term {entry.term}")
+            explain_drop(state, entry)
             log.truncate_from(entry.index)
             state.persistence.truncated(entry.index)
             state.configurations.truncated(entry.index)
@@ -209,7 +209,7 @@ def on_install_snapshot(state: RaftState, leader: str, request: InstallSnapshot)
         state.log.compact(snapshot.index + 1)
         state.configurations.compacted(snapshot)
     else:
-        explain_drop(state, state.commit_index + 1, f"a snapshot up to entry {snapshot.index}")
+        explain_replacement(state, snapshot.index)
         state.log.reset(snapshot.id)
         state.configurations.reset(snapshot)
     state.persistence.installed(Install(snapshot, keep_suffix))

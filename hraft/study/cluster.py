@@ -174,6 +174,8 @@ class Cluster:
         self.leaders: dict[int, str] = {}
         self.known: dict[EntryId, tuple[int, Entry]] = {}
         self.refused: list[str] = []
+        #: Gets the name of a node and the words for each of its votes and repairs.
+        self.on_decision: Callable[[str, str], object] = lambda name, words: None
         self.marks: Counter[str] = Counter()
         for name in configuration.members:
             self.start(name, Disk(HardState(1), entries=[first_entry(configuration)]))
@@ -226,6 +228,8 @@ class Cluster:
             server.digests[envelope.message.snapshot.id] = self.history[envelope.message.snapshot.index - 1].digest
         refused: list[str | None] = []
         self.act(envelope.to, lambda: refused.append(node.step(envelope)))
+        if node.state.decision:
+            self.on_decision(envelope.to, node.state.decision)
         if refused[0] is not None:
             self.refused.append(refused[0])
 

@@ -21,7 +21,9 @@ from hraft.study.cluster import Cluster, Server
 
 LEGEND = (
     "3.2:x is entry 3 of term 2, with the command x. Below a message that arrives, indented, is what its receiver does.\n"
-    "The table has the term of each entry below its index, or s if a snapshot has replaced it."
+    "The table has the term of each entry below its index, or s if a snapshot has replaced it. Entry 1 lists the members.\n"
+    "match: how far a follower's log equals the leader's. next: its next entry. probe: the leader still looks for that.\n"
+    "A tick is the unit of time. Rounds number the heartbeats. Sections are those of Ongaro's dissertation."
 )
 #: The table shows the last entries.
 _COLUMNS_COUNT = 20
@@ -47,7 +49,9 @@ def text_of(message: Message) -> str:
         read_round = f" round {message.read_round}" if message.read_round else ""
         if message.success:
             return f"AppendEntriesResponse term {message.term} match {message.match_index}{read_round}"
-        hint = f"conflict {message.conflict_index}.{message.conflict_term} last {message.last_log_index}"
+        hint = f"its log ends at {message.last_log_index}"
+        if message.conflict_term:
+            hint += f", and has term {message.conflict_term} from {message.conflict_index} on"
         return f"AppendEntriesResponse term {message.term} refused {message.prev_log_index}: {hint}{read_round}"
     if isinstance(message, InstallSnapshot):
         return f"InstallSnapshot term {message.term} of {message.snapshot.index}.{message.snapshot.term}"
@@ -68,7 +72,7 @@ def text_of_save(save: Save) -> str:
     if save.install:
         words.append(f"install {save.install.snapshot.index}" + (" keep the rest" if save.install.keep_suffix else ""))
     if save.truncate_from is not None:
-        words.append(f"truncate from {save.truncate_from}")
+        words.append(f"truncate from {save.truncate_from}, then")
     words += [text_of_entry(entry) for entry in save.entries]
     return " ".join(words)
 

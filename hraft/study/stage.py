@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from difflib import get_close_matches
 from inspect import signature
 from itertools import combinations
+from random import Random
 from typing import Any
 
 from hraft.errors import HraftError
@@ -25,7 +26,7 @@ from hraft.study.notation import text_of, text_of_save
 _NODES_COUNT, _HIGHEST_NUMBER = 9, 1000
 _NAME = re.compile(r"[A-Za-z][\w-]{0,11}")
 #: The beginning of a line in which a story has noted what happened.
-_OUTCOME = re.compile(r" {4,}([\w-]+->|\w+: |[\w-]+ (is|saves|commits|read|refused|dropped|.* (commit|next)) )")
+_OUTCOME = re.compile(r" {4,}([\w-]+->|\w+: |[\w-]+ (is|saves|commits|read|refused|dropped|replaced|.* (commit|next)) )")
 
 
 class WrongStep(Exception):
@@ -66,6 +67,7 @@ class Stage:
     def __init__(self) -> None:
         self.told: list[str] = []
         self.entries_count = 4
+        self._chance, self._is_time_passing = Random(1), False
         self.voters("n1", "n2", "n3")
 
     def play(self, line: str) -> list[str]:
@@ -81,6 +83,7 @@ class Stage:
         except TypeError:
             raise WrongStep(f"write it as: {_usage(verb)}") from None
         self._check_nodes(arguments, may_be_down=verb == "restart")
+        self._is_time_passing = verb == "pass-time"
         try:
             STEPS[verb](self, *words)
         except HraftError as error:
@@ -123,6 +126,7 @@ class Stage:
     def crash(self, node: str) -> None:
         """Stop a node at once. Only its disk remains."""
         self.cluster.crash(node)
+        self.stalled.discard(node)
 
     def restart(self, node: str) -> None:
         """Start a node again from its disk."""
@@ -133,7 +137,7 @@ class Stage:
         self._around(node, lambda: self.cluster.tick(node, _number(ticks)))
 
     def settle(self, *cut_off: str) -> None:
-        """Deliver messages until there are none, except from and to these nodes."""
+        """Deliver all messages without showing them, except from and to these nodes."""
         self.cluster.pump(*cut_off, stalled=tuple(self.stalled))
         self.log()
 
@@ -147,7 +151,7 @@ class Stage:
         self._ask(node, lambda: self.cluster[node].read_index(_number(number)))
 
     def stall(self, node: str) -> None:
-        """From now on, the disk of this node waits for the step `save`."""
+        """Until the node crashes, its disk waits for the step `save`."""
         self.stalled.add(node)
 
     def save(self, node: str) -> None:
@@ -187,7 +191,8 @@ class Stage:
         logs = {name: [_number(term) for term in log.split(",")] for name, log in written.items() if log}
         _check_logs(list(logs.values()))
         settings = Settings(10, 3, append_entries_count=self.entries_count, inflight_messages_count=3)
-        self.cluster, self.stalled = Cluster(voters(*written), lambda low, high: low, settings), set[str]()
+        self.cluster, self.stalled = Cluster(voters(*written), self._choose_timeout, settings), set[str]()
+        self.cluster.on_decision = self._tell_decision
         for name, terms in logs.items():
             first = self.cluster.servers[name].disk.entries[0]
             rest = [new_entry(index, term, EntryKind.COMMAND, b"t%d" % term) for index, term in enumerate(terms[1:], 2)]
@@ -200,11 +205,14 @@ class Stage:
 
     def log(self) -> None:
         """Show each node with its leader."""
+        self._tell_reads()
         for name in self.cluster.servers:
             self._tell(name)
 
     def progress(self, node: str) -> None:
         """Show what the leader knows of its followers."""
+        if self.cluster[node].role is not Role.LEADER:
+            raise WrongStep(f"{node} does not lead")
         for peer, follower in self.cluster[node].status().followers.items():
             self.told.append(f"{peer} {follower.progress} match {follower.match_index} next {follower.next_index}")
 
@@ -233,41 +241,42 @@ class Stage:
     def _hand_in(self, envelope: Envelope) -> None:
         self.cluster.wire.remove(envelope)
         self.told.append(f"{envelope.sender}->{envelope.to} {text_of(envelope.message)}")
+        self._around(envelope.to, lambda: self.cluster.deliver(envelope))
 
-        def deliver() -> None:
-            self.cluster.deliver(envelope)
-            node = self.cluster.servers[envelope.to].node
-            if node is not None and node.state.decision.startswith(("refused", "dropped")):
-                self.told.append(f"  {envelope.to} {node.state.decision}")
+    def _tell_decision(self, name: str, words: str) -> None:
+        if not words.startswith("granted") and (line := f"  {name} {words}") not in self.told:
+            self.told.append(line)
 
-        self._around(envelope.to, deliver)
+    def _tell_reads(self) -> None:
+        for name, server in self.cluster.servers.items():
+            for read in server.reads:
+                outcome = "failed" if read.read_index is None else f"confirmed at {read.read_index}"
+                self.told.append(f"  {name} read {read.read_id} {outcome}")
+            server.reads.clear()
+
+    def _choose_timeout(self, low: int, high: int) -> int:
+        """Timers only compete while time passes for all nodes."""
+        return self._chance.randint(low, high) if self._is_time_passing else low
 
     def _around(self, name: str, event: Callable[[], object]) -> None:
         """Let something happen to a node, and tell what changed, what is saved and what is sent."""
         server = self.cluster.servers[name]
         before = self._facts(name)
-        wire, saving = list(self.cluster.wire), server.saving
+        sent_count, saving = len(self.cluster.wire), server.saving
         event()
         server = self.cluster.servers[name]
         self._tell_changes(name, before)
         while server.node is not None and server.saving is not None:
             if server.saving is not saving:
-                self.told.append(f"  {name} saves {text_of_save(server.saving)}")
+                verb = "is waiting for its disk to save" if name in self.stalled else "saves"
+                self.told.append(f"  {name} {verb} {text_of_save(server.saving)}")
             if name in self.stalled:
                 break
             before, saving = self._facts(name), server.saving
             self.cluster.saved(name)
             self._tell_changes(name, before)
-        self.told += [
-            f"  {envelope.sender}->{envelope.to} {text_of(envelope.message)}"
-            for envelope in self.cluster.wire
-            if all(envelope is not other for other in wire)
-        ]
-        self.told += [
-            f"  {name} read {read.read_id} " + ("failed" if read.read_index is None else f"confirmed at {read.read_index}")
-            for read in server.reads
-        ]
-        server.reads.clear()
+        self.told += [f"  {each.sender}->{each.to} {text_of(each.message)}" for each in self.cluster.wire[sent_count:]]
+        self._tell_reads()
 
     def _facts(self, name: str) -> tuple[Role, int, int, int] | None:
         node = self.cluster.servers[name].node

@@ -105,3 +105,7 @@ def test_the_page_quotes_what_its_stories_print():
 
 def test_the_steps_of_the_page_end_with_a_refused_vote():
     assert re.search("n2 refused n3 .* less up to date", study("-", typed=re.search(r"```text\n(.*?)```", PAGE, re.DOTALL)[1]))
+
+
+def test_time_alone_elects_a_leader():
+    assert re.search(r"n[23] +leader", study("-", typed="timeout n1\nsettle\ncrash n1\npass-time 60"))
