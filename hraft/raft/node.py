@@ -290,6 +290,11 @@ class RaftNode:
     # --- state -----------------------------------------------------------------------------------
 
     @property
+    def decision(self) -> str:
+        """The vote or the repair of the log that the last `step` has made, in words. Usually empty."""
+        return self.state.decision
+
+    @property
     def role(self) -> Role:
         return self.state.role
 

@@ -82,7 +82,8 @@ class Disk:
 
     def compact(self, first_index: int) -> None:
         """Drop the prefix, never past the snapshot."""
-        assert self.snapshot is not None, "nothing may go without a snapshot (S2)"
+        require(self.snapshot is not None, "nothing may go without a snapshot (S2)")
+        assert self.snapshot is not None
         count = min(first_index - 1 - self.base.index, self.snapshot.index - self.base.index, len(self.entries))
         if count > 0:
             self.base = self.entries[count - 1].id
@@ -228,8 +229,8 @@ class Cluster:
             server.digests[envelope.message.snapshot.id] = self.history[envelope.message.snapshot.index - 1].digest
         refused: list[str | None] = []
         self.act(envelope.to, lambda: refused.append(node.step(envelope)))
-        if node.state.decision:
-            self.on_decision(envelope.to, node.state.decision)
+        if node.decision:
+            self.on_decision(envelope.to, node.decision)
         if refused[0] is not None:
             self.refused.append(refused[0])
 

@@ -49,5 +49,5 @@ def test_a_refusal_has_its_reason(earlier, request_, reason):
     cores = Cores(voters("a", "b", "c"))
     cores.deliver_from("c", "a", earlier)
     cores.deliver_from("b", "a", request_)
-    assert cores["a"].state.decision.startswith("refused b")
-    assert reason in cores["a"].state.decision
+    assert cores["a"].decision.startswith("refused b")
+    assert reason in cores["a"].decision

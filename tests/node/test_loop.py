@@ -37,6 +37,8 @@ MESSAGE = Envelope("node0", "node1", TimeoutNow(1))
 class ScriptedNode:
     """Returns scripted Readys, and records all calls."""
 
+    decision = ""
+
     def __init__(self, story: list[Any]) -> None:
         self.story = story
         self.readys: list[Ready] = []
