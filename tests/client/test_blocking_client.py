@@ -15,6 +15,7 @@ from http.client import HTTPResponse
 import pytest
 
 from hraft import BlockingClient, Put, Refused, Unavailable, limits
+from hraft.client.drivers.blocking import _Response
 from hraft.client.routing.sessions import _Session
 from hraft.testing import NodeProcess
 from tests.support.requirements import needs_posix
@@ -188,3 +189,9 @@ def test_slow_name_servers(endpoint, may_block, monkeypatch):
         answered.set()
         client.put("resolved", "")
     assert ["localhost"] == asked
+
+
+def test_a_response_whose_constructor_was_interrupted_can_be_finalized():
+    response = _Response.__new__(_Response)
+    response.close()
+    assert response.closed

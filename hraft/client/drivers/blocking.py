@@ -475,6 +475,9 @@ def _is_network_error(error: BaseException, expires_at: float) -> bool:
 class _Response(http.client.HTTPResponse):
     """The short timeouts of `_patiently` are only for the first byte. Within the headers, one would lose what was read."""
 
+    #: The finalizer reads it, even if a signal has interrupted the constructor.
+    fp: Any = None
+
     def __init__(self, sock: socket.socket, *arguments: Any, **options: Any) -> None:
         super().__init__(sock, *arguments, **options)
         self._socket = sock
