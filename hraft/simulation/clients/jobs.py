@@ -188,6 +188,8 @@ async def mirror(program: Program, random: Random) -> None:
         names = list(copied)
         if (list(copied.keys()), len(copied), list(copied.items())) != (names, len(names), [(n, copied[n]) for n in names]):
             raise Violation(_MIRROR_RULE, f"{program.name}: the views of {copied} differ")
+        if any(pair.mod_revision > copied.revision for pair in copied.values()):
+            raise Violation(_MIRROR_RULE, f"{program.name}: {copied} is ahead of its revision {copied.revision}")
 
     position, undone_at_seconds = world.history.position, world.history.undone_at_seconds
     with cancelled_after(program, random.choice((None, None, 0.01, 10.0))):
@@ -222,7 +224,8 @@ async def settings(program: Program, random: Random) -> None:
                 position = world.history.position
                 await mirrored.sync()
             shown = {COUNTERS + name.encode(): b"%d" % number for name, number in mirrored.value.counter.items()}
-            states = (state.records.items() for state in world.history.states[position:])
+            revision, later = mirrored.revision, (state.records.items() for state in world.history.states[position:])
+            states = (state for state in later if all(record.mod_revision <= revision for key, record in state if key in shown))
             if not any(shown == {key: record.value for key, record in state if key.startswith(COUNTERS)} for state in states):
                 raise Violation(_MIRROR_RULE, f"{program.name} sees {mirrored.value}")
             await asyncio.sleep(1)
