@@ -92,7 +92,6 @@ def attempt_seconds(
     """
     if is_slow:
         return max(0.0, min(longest_seconds, remaining_seconds / (1 if timeouts_count else 2)))
-    quick_seconds = CLIENT_QUICK_ATTEMPT_SECONDS + (calls_count * _SECONDS_PER_CALL + size_bytes * _SECONDS_PER_BYTE)
     share_seconds = remaining_seconds / (15, 7, 3, 2, 1)[min(timeouts_count, 4)]
     doubled_seconds = CLIENT_FIRST_ATTEMPT_SECONDS * 2.0 ** min(timeouts_count, 16)
     # If pauses and quick failures use up the deadline, the shares stop growing, and a slow node would never get more time.
@@ -100,7 +99,8 @@ def attempt_seconds(
     wanted_seconds = min(max(share_seconds, shortest_seconds), doubled_seconds)
     if usual_seconds is not None:
         if not timeouts_count:
-            wanted_seconds = min(wanted_seconds, quick_seconds)
+            load_seconds = calls_count * _SECONDS_PER_CALL + size_bytes * _SECONDS_PER_BYTE
+            wanted_seconds = min(wanted_seconds, CLIENT_QUICK_ATTEMPT_SECONDS + load_seconds)
         # A quarter, so that the time is still enough for other nodes if this one has gone silent since. But near the
         # deadline, a quarter would end each attempt just before its response.
         patience_seconds = max(remaining_seconds / 4, CLIENT_QUICK_ATTEMPT_SECONDS)
