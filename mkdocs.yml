@@ -43,38 +43,46 @@ markdown_extensions:
   - toc:
       permalink: true
 nav:
-  - When to use hraft: index.md
-  - Tutorial: tutorial.md
-  - Concepts: concepts.md
-  - Learning Raft: raft.md
-  - How-to guides:
+  - Guide:
+      - When to use hraft: index.md
+      - Tutorial: tutorial.md
+      - Concepts: concepts.md
+      - Python client: client.md
       - Recipes: recipes.md
-      - Celery and rate limits: libraries.md
+      - The hraft command: command-line.md
+      - With curl: curl.md
+      - Testing your program: simulation.md
+      - Embedding: embedding.md
+      - Deploying: deploying.md
+      - Learning Raft: raft.md
+  - Operations:
       - Running a node: operating.md
       - Members: membership.md
       - Backups and recovery: recovery.md
-      - Deploying: deploying.md
-      - Kubernetes: kubernetes.md
+      - Upgrading: upgrading.md
       - Security: security.md
       - Dashboard: dashboard.md
-      - Embedding a node: embedding.md
-      - PostgreSQL with Patroni: patroni.md
+  - With other programs:
+      - Celery and rate limits: libraries.md
+      - Embedding in frameworks: hosting.md
+      - Proxies: proxies.md
+      - Containers: containers.md
+      - Kubernetes: kubernetes.md
+      - Clients of etcd: etcd.md
+      - Patroni: patroni.md
   - Reference:
-      - Python client: client.md
-      - Python API: reference.md
       - Classes and methods: api.md
-      - The hraft command: command-line.md
+      - Clients in detail: reference.md
+      - Settings: settings.md
+      - Commands: commands.md
       - Options and variables: options.md
       - HTTP API: http-api.md
-      - Error messages, alarms and alerts: errors.md
+      - Errors and alarms: errors.md
       - Metrics: metrics.md
-      - Clients of etcd: etcd.md
-  - Background:
       - Performance: performance.md
   - Contributing:
       - Architecture: architecture.md
-      - Where hraft differs from Raft: raft-deviations.md
+      - Deviations from Raft: raft-deviations.md
       - Files on disk: disk-format.md
-      - Protocol between nodes: wire-format.md
+      - Peer protocol: wire-format.md
       - Testing: testing.md
-      - Simulator: simulation.md

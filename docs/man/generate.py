@@ -1,6 +1,6 @@
 """The manual pages and the lists in docs/, made from the code.
 
-python docs/man/generate.py            write docs/man/*.1, and the ends of options.md, metrics.md and api.md in docs/
+python docs/man/generate.py            write docs/man/*.1, and the ends of options.md, metrics.md, api.md and commands.md
 python docs/man/generate.py --check    only say whether they are what would be written (exit status 1 if not)
 """
 
@@ -37,6 +37,7 @@ def pages() -> dict[str, str]:
     for name, lines in (
         ("../options.md", lists.options()),
         ("../metrics.md", lists.metrics()),
+        ("../commands.md", _commands_in_markdown()),
         ("../api.md", python_api.reference()),
     ):
         texts[name] = (FOLDER / name).read_text("utf-8").partition(MARK)[0] + MARK + _page(lines)
@@ -83,7 +84,6 @@ def _item(term: str, text: str) -> Iterator[str]:
 
 
 def _of_hraft() -> Iterator[str]:
-    context = click.Context(hraft_command, info_name="hraft")
     yield from _head("hraft", "command line client of a replicated key-value store", "hraft [OPTIONS] COMMAND [ARGS]...")
     yield from (".SH DESCRIPTION", _roff(DESCRIPTION))
     yield ".SH OPTIONS"
@@ -91,23 +91,37 @@ def _of_hraft() -> Iterator[str]:
     yield from _item("--version", "Print the version.")
     yield from _item("-h, --help", "Print the help text of the command, or of a subcommand.")
     yield ".SH COMMANDS"
-    yield from _commands(hraft_command, context)
+    for path, command in _commands(hraft_command, "hraft"):
+        yield from (".SS", _roff(_usage(path, command)))
+        yield from _prose(command.help or "")
+        yield from _options(command)
     yield from (".SH EXIT STATUS", *_verbatim(hraft_command.epilog or ""))
     yield from (".SH ENVIRONMENT", *_item("HRAFT_ENDPOINTS", "The default of --endpoints."))
     yield from (".SH SEE ALSO", ".BR twist-hraft (1)", ".PP", _roff(SEE_ALSO))
 
 
-def _commands(group: click.Group, context: click.Context) -> Iterator[str]:
-    """Every subcommand in the order of its name, those of groups after their group."""
-    for name in group.list_commands(context):
+def _commands_in_markdown() -> Iterator[str]:
+    for path, command in (("hraft", hraft_command), *_commands(hraft_command, "hraft")):
+        yield f"\n## {path}\n\n`{_usage(path, command)}`"
+        for text in filter(None, (command.help, command.epilog)):
+            for paragraph in inspect.cleandoc(text).split("\n\n"):
+                lines = paragraph.removeprefix("\b\n")
+                yield f"\n{lines}" if lines == paragraph else f"\n```text\n{lines}\n```"
+        if options := [f"- `{term}`: {' '.join(text.split())}" for term, text in _described_options(command)]:
+            yield from ("", *options)
+
+
+def _commands(group: click.Group, path: str) -> Iterator[tuple[str, click.Command]]:
+    """Every subcommand with its path in the order of its name, those of groups after their group."""
+    for name in group.list_commands(click.Context(group)):
         command = group.load(name) if isinstance(group, CommandLine) else group.commands[name]
-        inner = click.Context(command, info_name=name, parent=context)
-        arguments = [_argument(each) for each in command.params if isinstance(each, click.Argument)]
-        yield from (".SS", _roff(" ".join([inner.command_path, *arguments])))
-        yield from _prose(command.help or "")
-        yield from _options(command)
+        yield f"{path} {name}", command
         if isinstance(command, click.Group):
-            yield from _commands(command, inner)
+            yield from _commands(command, f"{path} {name}")
+
+
+def _usage(path: str, command: click.Command) -> str:
+    return " ".join([path, *(_argument(each) for each in command.params if isinstance(each, click.Argument))])
 
 
 def _argument(argument: click.Argument) -> str:
@@ -117,11 +131,16 @@ def _argument(argument: click.Argument) -> str:
 
 
 def _options(command: click.Command) -> Iterator[str]:
+    for term, text in _described_options(command):
+        yield from _item(term, text)
+
+
+def _described_options(command: click.Command) -> Iterator[tuple[str, str]]:
     """Not in click's own words, which differ from one release of it to the next."""
     for option in command.params:
         if isinstance(option, click.Option) and not option.hidden and "--version" not in option.opts:
             names = ", ".join([*option.opts, *option.secondary_opts])
-            yield from _item(names + _value(option), (option.help or "") + _default(option))
+            yield names + _value(option), (option.help or "") + _default(option)
 
 
 def _value(option: click.Option) -> str:

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import inspect
+import re
 from collections.abc import Iterator
 from typing import Any
+
+import msgspec
 
 import hraft
 import hraft.testing
@@ -35,21 +38,38 @@ def reference() -> Iterator[str]:
             if name in _CONSTRUCTED or inspect.isfunction(value):
                 yield f"\n`{_call(name, value)}`"
             if value.__doc__:
-                yield f"\n{inspect.cleandoc(value.__doc__)}"
+                yield _text(value.__doc__)
             if inspect.isclass(value):
                 yield from _of_members(name, value)
 
 
 def _of_members(name: str, kind: type) -> Iterator[str]:
+    if issubclass(kind, msgspec.Struct) and name not in (*_CONSTRUCTED, "Credentials"):
+        yield f"\nFields: {', '.join(f'`{field}`' for field in kind.__struct_fields__)}."
+    if issubclass(kind, Exception):
+        bases = [each.__name__ for each in kind.__mro__[1:-3] if each.__name__ in hraft.__all__ or each.__module__ == "builtins"]
+        yield f"\nBase classes: {', '.join(f'`{base}`' for base in bases or ['Exception'])}."
     members = _members(kind)
     if twin := _TWINS.get(name):
         shared = sorted(members.keys() & _members(getattr(hraft, twin)).keys())
         yield f"\nAs in [{twin}](#{twin.lower()}): {', '.join('`' + call.partition('(')[0] + '`' for call in shared)}."
         members = {call: each for call, each in members.items() if call not in shared}
     for call, member in members.items():
-        yield f"\n**`{'await ' if inspect.iscoroutinefunction(inspect.unwrap(member)) else ''}{name}.{call}`**"
+        yield f"\n#### {name}.{call.partition('(')[0]}"
+        if "(" in call:
+            yield f"\n`{'await ' if inspect.iscoroutinefunction(inspect.unwrap(member)) else ''}{call}{_result(member)}`"
         if member.__doc__:
-            yield f"\n{inspect.cleandoc(member.__doc__)}"
+            yield _text(member.__doc__)
+
+
+def _text(docstring: str) -> str:
+    """Return a docstring in which the names of pages are links."""
+    return "\n" + re.sub(r"docs/(([\w-]+\.md)(#[\w-]+)?)", r"[\2](\1)", inspect.cleandoc(docstring))
+
+
+def _result(function: Any) -> str:
+    annotation = inspect.signature(function).return_annotation
+    return f" -> {annotation}" if isinstance(annotation, str) and annotation not in ("None", "Any") else ""
 
 
 def _members(kind: type) -> dict[str, Any]:

@@ -21,7 +21,14 @@ class AsyncioClient(Client):
 
     `endpoints` are the URLs of some nodes, as a list or separated by commas (default: HRAFT_ENDPOINTS). For https, `cacert` is a
     file with the certificate authorities of the nodes, and `cert` and `key` are the client's own certificate, if the nodes
-    require one. The other options are those of `ClientOptions`. Raises BadAddress, CertificateUnusable.
+    require one. Raises BadAddress, CertificateUnusable.
+
+    These are the other options:
+
+    - `deadline_seconds` (default 30) limits a whole call, including its retries.
+    - `timeout_seconds` (default 10) limits one attempt.
+    - `credentials` are the `Credentials` of a user (default: those in the environment).
+    - With `idempotent=False`, the client does not repeat a write that may have arrived, but raises OutcomeUnknown.
     """
 
     def __init__(

@@ -90,6 +90,8 @@ class Calls:
 
         A stale read can be answered by any node whose state is at most `max_lag_seconds` old and includes `min_revision`. With
         `revision`, return the key as it was at that revision. Raises Compacted if the cluster no longer has it.
+
+        `level` is "linearizable", "lease" or "stale" (docs/http-api.md#consistency-of-reads).
         """
         query = freshness(level, max_lag_seconds, min_revision)
         if revision is not None:
@@ -184,7 +186,8 @@ class Calls:
     ) -> PutResult:
         """Set a key, and attach it to a lease if one is given.
 
-        With `ttl_seconds`, the cluster deletes the key after this time, unless it is set again. All members must run hraft 0.2.
+        With `ttl_seconds`, the cluster deletes the key after this time, unless it is set again. That is a number or a timedelta,
+        and is rounded up to whole seconds. Without it and without `lease`, the key no longer expires.
 
         With `if_revision` or `if_absent`, the key is only set if it has that mod_revision or does not exist; otherwise
         ConditionFailed is raised. Raises LeaseNotFound.

@@ -96,7 +96,10 @@ OperationDone: TypeAlias = PutDone | DeleteDone | GetDone | TxnDone
 
 
 class TxnResult(Struct, frozen=True):
-    """The result of a transaction: whether all comparisons were true, and the results of the executed operations."""
+    """The result of a transaction: whether all comparisons were true, and the results of the executed operations.
+
+    Test its `succeeded`: the result itself is always true.
+    """
 
     succeeded: bool
     revision: int
@@ -104,7 +107,10 @@ class TxnResult(Struct, frozen=True):
 
 
 class Event(Struct, frozen=True):
-    """A change of one key. `previous` is only set if it was requested."""
+    """A change of one key. `previous` is only set if it was requested.
+
+    `kind` is "put" or "delete". A deletion has no `record`.
+    """
 
     kind: Literal["put", "delete"]
     key: bytes

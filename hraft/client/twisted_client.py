@@ -25,6 +25,9 @@ class TwistedClient(Client):
 
     The arguments are those of `AsyncioClient`. With `http_client`, requests go through your own treq.client.HTTPClient, or
     through treq.testing.StubTreq in tests.
+
+    Set `retryAutomatically = False` on the connection pool of your own agent, or Twisted can send a `DELETE` twice. Such a client
+    sends no batches, and cannot close stale connections after a timeout.
     """
 
     @old_arguments(agent="http_client", clock="reactor")

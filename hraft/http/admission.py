@@ -1,4 +1,13 @@
-"""Who comes first when a node is busy or full: those who hold something, then those who are connected, and newcomers last."""
+"""Who comes first when a node is busy or full: those who hold something, then those who are connected, and newcomers last.
+
+A busy node serves the other nodes and the renewals of leases before other requests, and new TLS handshakes last. It drops a
+handshake that has waited for 7 s. Renewals through gRPC wait among the other requests. A leader does not end a lease whose
+renewal has reached it.
+
+A full node answers newcomers with 503 `too_many_connections` and `Retry-After`, and says so in its log once a minute. A
+connection that has used keys keeps its place until it has been idle for 10 s, and one that has renewed a lease for 30 s. Other
+idle connections give way to newcomers.
+"""
 
 from __future__ import annotations
 

@@ -25,6 +25,8 @@ class StateMachine(Protocol):
     equal states. Then the members compare their states (see `hraft.node.corruption_check`). With a method `check(command)`, which
     raises BadCommand for a command that `apply` does not support, such commands never reach the log. It may return the feature
     level of hraft that a command needs. A state machine that contains a `KeyValueStore` passes `use_feature_level` on to it.
+
+    Often, `canonical_lines = snapshot` is enough. The leader calls `check`, and during an upgrade of hraft a follower does, too.
     """
 
     def apply(self, index: int, command: bytes) -> Any:
@@ -60,7 +62,10 @@ class Observer(Protocol):
 
 
 class ReadLevel(Enum):
-    """The consistency of a read."""
+    """The consistency of a read.
+
+    `LINEARIZABLE` asks a majority. `LEASE` is faster, and relies on clocks (docs/http-api.md#consistency-of-reads).
+    """
 
     #: Linearizable: a majority confirms the leader (Section 6.4).
     LINEARIZABLE = "linearizable"
@@ -81,8 +86,10 @@ class Timing(msgspec.Struct, frozen=True):
 
 
 class SnapshotPolicy(msgspec.Struct, frozen=True):
-    """When a node takes a snapshot, how much log it keeps behind it, and in what parts it sends one (at most
-    SNAPSHOT_CHUNK_BYTES)."""
+    """When a node takes a snapshot, how much log it keeps behind it, and in what parts it sends one.
+
+    `chunk_bytes` must not exceed its default.
+    """
 
     entries_count: int = limits.SNAPSHOT_ENTRIES_COUNT
     log_bytes: int = limits.SNAPSHOT_LOG_BYTES

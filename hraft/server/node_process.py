@@ -28,6 +28,10 @@ class NodeProcess:
     As a context manager, it is started and stopped. `options` are those of `twist hraft`. Port 0 selects a free port at the first
     start. The output of the process is appended to `log_path`, next to the data directory. The node ends with the process that
     started it, even if that is killed.
+
+    To share the data among the tests of a module, write a fixture with `with NodeProcess(directory) as node: yield node`, and
+    pass `node.url` to its clients. With pytest-twisted, use `TwistedClient`: `BlockingClient` refuses to block the thread of the
+    reactor.
     """
 
     def __init__(self, directory: Path, *options: str, http_port: int = 0, raft_port: int = 0) -> None:

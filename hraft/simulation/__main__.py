@@ -1,6 +1,6 @@
 """`python -m hraft.simulation`: run simulated worlds from seeds, and reduce a failing world to a smaller one.
 
-docs/simulation.md has examples.
+docs/testing.md#simulated-worlds has examples.
 """
 
 from __future__ import annotations

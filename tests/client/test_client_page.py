@@ -42,13 +42,10 @@ class PageTests(ClientTestCase):
         self.assertEqual([], self.cluster.clock.getDelayedCalls())
 
     def test_every_name_of_the_page(self) -> None:
-        """The tables name existing calls and errors."""
         text = PAGE.read_text("utf-8")
-        calls = text.partition("| call | result |")[2].partition("\n\n")[0]
-        names = {name for row in calls.splitlines() for name in re.findall(r"`(\w+)\(", row.split("|")[1] if row else "")}
-        self.assertGreater(len(names), 15)
+        names = set(re.findall(r"\bclient\.(\w+)\(", text))
+        self.assertIn("increment", names)
         self.assertEqual(set(), names - set(dir(Client)))
-        errors = text.partition("| error | ")[2].partition("\n\n")[0]
-        named = {name for row in errors.splitlines()[2:] for name in re.findall(r"`(\w+)`", row.split("|")[1])}
-        self.assertGreater(len(named), 7)
-        self.assertEqual(set(), named - set(hraft.__all__))
+        errors = set(re.findall(r"^\| `(\w+)`", text, re.MULTILINE))
+        self.assertIn("Refused", errors)
+        self.assertEqual(set(), errors - set(hraft.__all__))

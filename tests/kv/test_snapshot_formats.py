@@ -1,4 +1,4 @@
-"""When a backup has the format that hraft 0.2 cannot restore, as docs/operating.md#upgrading says."""
+"""When a backup has the format that hraft 0.2 cannot restore, as CHANGELOG.md says."""
 
 import json
 

@@ -23,10 +23,10 @@ def test_they_are_up_to_date() -> None:
     assert (0, "up to date\n") == (done.returncode, done.stdout), done.stdout + done.stderr
 
 
-def test_the_table_of_options() -> None:
+def test_the_notes_on_options() -> None:
     """docs/operating.md explains only options that `twist hraft` has."""
     text = (ROOT / "docs" / "operating.md").read_text("utf-8").partition("## Options")[2].partition("\n## ")[0]
-    listed = set(re.findall(r"^\| `--([a-z-]+)`", text, re.MULTILINE))
+    listed = set(re.findall(r"`--([a-z-]+)", text))
     assert listed
     assert listed <= {str(row[0]) for row in (*Options.optParameters, *Options.optFlags)}
 

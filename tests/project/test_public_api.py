@@ -56,20 +56,15 @@ def test_a_script_without_pytest_can_use_the_classes_for_tests() -> None:
 
 
 def test_the_reference_lists_every_public_name() -> None:
-    """docs/reference.md documents each name once, and nothing that is private."""
-    names, _, results = (DOCS / "reference.md").read_text("utf-8").partition("## Results")
-    cells = re.findall(r"^\|.*\| (.*) \|$", names, re.MULTILINE) + re.findall(r"^\| (\S+) \|", results, re.MULTILINE)
-    assert sorted(hraft.__all__) == sorted(re.findall(r"`(\w+)`", " ".join(cells)))
+    page = (DOCS / "api.md").read_text("utf-8").partition("## `hraft.testing`")[0]
+    assert sorted(hraft.__all__) == re.findall(r"^### (\w+)$", page, re.MULTILINE)
 
 
 def test_the_reference_has_the_fields_of_results() -> None:
-    """Each row names all fields and properties of its class, and no others."""
-    rows = re.findall(r"^\| `(\w+)` \| ([^;|]*)", (DOCS / "reference.md").read_text("utf-8"), re.MULTILINE)
+    rows = re.findall(r"^### (\w+)\n[^#]*^Fields: (.*)", (DOCS / "api.md").read_text("utf-8"), re.MULTILINE)
     assert len(rows) > 15
-    for name, cell in rows:
-        kind = getattr(hraft, name)
-        properties = [key for key in dir(kind) if isinstance(getattr(kind, key), property)]
-        assert [*kind.__struct_fields__, *properties] == re.findall(r"`(\w+)`", cell), name
+    for name, fields in rows:
+        assert list(getattr(hraft, name).__struct_fields__) == re.findall(r"`(\w+)`", fields), name
 
 
 def test_examples_use_only_the_public_api() -> None:

@@ -66,7 +66,7 @@ def test_the_socket_units_match_the_options(name: str) -> None:
     [endpoint] = re.findall(r"systemd:\S+", text)
     assert f"name={name}" in endpoint
     assert endpoint in HANDED_OVER
-    assert endpoint in PAGE
+    assert endpoint in (ROOT / "docs" / "operating.md").read_text("utf-8")
 
 
 @pytest.mark.parametrize("name", ["http", "raft"])
@@ -165,7 +165,7 @@ def test_the_container_takes_what_the_build_needs() -> None:
     copied = [rest.split()[:-1] for name, rest in container_steps() if name == "COPY" and not rest.startswith("--from")]
     sources = {source for sources in copied for source in sources}
     assert [] == [source for source in sources if not (ROOT / source).exists()]
-    assert {"setup.py", "pyproject.toml", "README.md", "LICENSE", "hraft", "twisted", "docs"} <= sources
+    assert {"setup.py", "pyproject.toml", "README.md", "CHANGELOG.md", "LICENSE", "hraft", "twisted", "docs"} <= sources
     stages = [rest for name, rest in container_steps() if name == "FROM"]
     assert ["${PYTHON} AS build", "${PYTHON}"] == stages
 

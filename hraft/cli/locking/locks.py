@@ -281,6 +281,15 @@ def lock(
     The exit code is that of the command; 1 if the lock was not acquired in time; 6 if it was lost. The command and its child
     processes are stopped before the lock can expire, and when this program receives a signal. HRAFT_FENCE contains the fencing
     token, which increases with each holder, and HRAFT_FENCE_KEY the key of the lock.
+
+    To protect a write to hraft, let its transaction compare the create_revision of HRAFT_FENCE_KEY with HRAFT_FENCE.
+
+    After a signal, the command gets SIGTERM, and SIGKILL after 5 s. If the cluster does not respond, it gets SIGTERM when a fifth
+    of --ttl is left, and SIGKILL at a tenth. If the lock was broken, or was suspended with Ctrl-Z for more than --ttl, the
+    command is killed at once. Child processes are only stopped on Linux, and not if the command ends by itself.
+
+    A script without `#!` is run by `/bin/sh`. If the command cannot be run, for example without `chmod +x`, `hraft` ends with
+    exit code 2 before it takes the lock.
     """
     if is_shown or is_broken:
         if command or (is_shown and is_broken):

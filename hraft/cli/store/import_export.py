@@ -55,10 +55,32 @@ def import_keys(
 ) -> None:
     """Set the keys in FILE, or on stdin (-): JSON, YAML, TOML, an .env file, or CSV with the columns key and value.
 
-    Nested names become keys like db/host. The JSON can also be the output of `consul kv export` or `etcdctl get -w json`.
+    All keys and permissions are checked first, and only the keys that differ are written. Up to 128 changes with about 2 MiB in
+    total are one revision; programs can see a larger import in part. After an error, repeat the command. The exit code is 2 if
+    the file cannot be read, or keys do not fit the model. The commands that undo an import go to stderr, except with --json.
 
-    Keys that have their value already are not written again. Up to 128 changes are one revision. After an error, repeat the
-    command. The exit code is 2 if the file cannot be read, or keys do not fit the model.
+    In JSON and TOML, `{"db": {"port": 5432}}` sets the key `db/port`. Values other than strings become JSON text. An entry with a
+    name such as `/shop/` is stored as JSON in the key of its table.
+
+    The JSON can also be the output of `consul kv export` or `etcdctl get -w json`. Output of etcdctl with only empty values may
+    come from `--keys-only`, and is refused if it would empty a key.
+
+    YAML needs the extra `yaml`, and gives the keys of the same document in JSON. `1.10` stays as it is written. So do `no`, `010`
+    and `22:22`, which are text and get a warning. Duplicate names, several documents and foreign tags are refused, and so are
+    aliases that add more than 100,000 names and values, or 16 million characters.
+
+    An .env file is read as python-dotenv reads it. Outside single quotes, `${NAME}` is the value from an earlier line.
+
+    For --prune, the prefix must end with a separator such as `/`, because `web` would include `webshop/`. A file without keys is
+    refused, unless it is `{}` or has a comment. Output of `etcdctl get` that `--limit` has truncated is refused, too.
+
+    Marks of jobs are neither pruned nor set back, and a warning names them. They are `JOB/once` with a period, the last runs of
+    Celery beat, and counters under `LIMITS:` for rate limits that are too long for a ttl. If one is really a setting, change it
+    with `put` or `del`.
+
+    If another client changes the prefix after the check of --model or --prune, the command writes nothing, and checks again.
+    After five attempts, it ends with exit code 5. A large import may notice such a change only after writing. It then writes what
+    is missing, or ends with exit code 4. Large means more than 127 unchanged keys, or too many changes for one revision.
     """
     warn = cache(partial(_warn, session))  # Each attempt has the same warnings.
     if is_pruning:
@@ -186,6 +208,10 @@ def export_keys(session: Session, prefix: str, kind: str, revision: int | None, 
 
     To undo a change, export its prefix with --revision or --from-backup, and import that with --prune. These options also
     leave out the marks of `once` and Celery beat. Together, they read the history in the backup.
+
+    JSON can hold any value. For an .env file, names and values that shells and python-dotenv read differently are refused, and
+    names such as `PATH` affect the program that loads it. For spreadsheets, CSV gets an apostrophe before formulas, and a tab
+    before values such as `1.10` or `true`. `hraft import` removes both.
     """
     start, warn = bytes_of(prefix), partial(_warn, session)
 

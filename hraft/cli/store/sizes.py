@@ -34,6 +34,9 @@ def largest_prefixes(session: Session, prefix: str, limit: int, level: str) -> N
 
     A prefix ends with the next / or colon. Other keys are grouped by their first word, such as session- for session-17. A row
     with one key shows that key. Only the keys that the user may read are counted.
+
+    A row counts all keys that begin with its prefix, so a row `job` for `job1` and `job2` also includes `jobs/`. The sums are
+    approximate if keys change meanwhile.
     """
     groups = sorted(session.run(lambda client: _read(client, bytes_of(prefix), level)), key=lambda group: -group.size_bytes)
     printing, largest = session.printing, groups[:limit]

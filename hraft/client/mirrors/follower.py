@@ -123,7 +123,10 @@ class Follower:
         return self._revision
 
     async def sync(self) -> None:
-        """Return when the mirror has every write that was acknowledged before. Raises Unavailable, Refused, Closed."""
+        """Return when the mirror has every write that was acknowledged before. Raises Unavailable, Refused, Closed.
+
+        This usually reads all keys again.
+        """
         await self._sync(self._caller.deadline())
 
     async def __aenter__(self) -> Self:

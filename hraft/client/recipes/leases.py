@@ -37,7 +37,10 @@ _CALLBACKS_SECONDS = 1.0
 
 
 class Lease:
-    """A lease. `async with lease:` renews it in the background, and revokes it at the end."""
+    """A lease. `async with lease:` renews it in the background, and revokes it at the end.
+
+    It has a `ttl_seconds`, and an `id` for `put(..., lease=)`.
+    """
 
     def __init__(self, client: Calls, lease: int, ttl_seconds: float, granted_at: float, scope: Scope | None = None) -> None:
         #: The id is only valid in this cluster, even if a test moves the client to another one.

@@ -53,6 +53,11 @@ class Lock:
     """A distributed lock. `async with client.lock("name") as fence:` acquires and releases it.
 
     Each task or thread needs its own Lock: call `client.lock` again with the same name.
+
+    A second user of one object gets RuntimeError while the first holds the lock or is in its block, and a `release` in its
+    `finally` does nothing. Only blocks are fully protected against such sharing: after a plain `acquire` and a loss, the object
+    belongs to the next user that acquires it. And a second user that catches the error must not call `release` later, when
+    another one may hold the lock.
     """
 
     def __init__(
@@ -129,6 +134,8 @@ class Lock:
         """Call `callback` if the lock is lost, which means that its lease has expired or its key was deleted.
 
         Before `acquire`, this applies to each later acquisition; after it, to the present one. See `Lease.on_lost`.
+
+        If an operator breaks the lock, the holder notices within a third of `ttl_seconds`.
         """
         if (acquisition := self._acquisition) is None or acquisition.lease is None or acquisition.scope.reason is ABANDONED:
             self._callbacks.append(callback)

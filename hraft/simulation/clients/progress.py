@@ -1,4 +1,17 @@
-"""The checks of progress: while the cluster works for a client, its calls succeed, it gets and keeps locks, and copies follow."""
+"""The checks of progress: while the cluster works for a client, its calls succeed, it gets and keeps locks, and copies follow.
+
+It is judged in a calm (`calm.py`), in which some faults go on: faults that always heal would hide a client that is stuck.
+
+- A call with a deadline above 4 s does not fail if three quarters of it were one calm. That also holds if each response takes 0.8
+  s while no node is silent, and with a deadline of 30 s under overload. No such call ends early with `Unavailable` if all of it
+  was one calm. A write without a session may end with `OutcomeUnknown`.
+- No call, and no mark of a finished job, outlasts 20 s of calm.
+- No lease or lock is lost after a calm of two thirds of its ttl.
+- Watches and mirrors catch up within 45 s of calm.
+- A waiter for a lock, a semaphore, an election or a job gets it within 45 s of calm after its turn has come. While no node, proxy
+  or connection is silent, it has 2 s.
+- While all running nodes serve, but each response takes 1 to 3 s, a call sends at most seven requests.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,16 @@
-"""The checks of truth: what a program is told agrees with the history of the store, under any fault."""
+"""The checks of truth: what a program is told agrees with the history of the store, under any fault.
+
+- An acknowledged write is done. After `Refused`, `Unavailable` or `LockLost`, it never is. None is done twice.
+- A lease that a client holds exists. A lock has no surplus holder, and only holders write under it.
+- A job that is marked as done does not run again, and a finished one keeps its lock until it is marked.
+- A watch has no gap. Reads and mirrors only show states that existed, and never go back.
+- Ranges, earlier revisions and each option of a write have the right result. A holder whose lock was broken writes nothing, and
+  is told (`option_jobs.py`).
+- Closing a client ends all its waits. Without faults, it leaves no key in the queue of a lock.
+- Programs restart with the cache of a mirror, whose file they share. The file has the state of its revision, and never goes back.
+
+A restore of an older backup undoes writes. Leases, locks and jobs from before it are not judged afterwards.
+"""
 
 from __future__ import annotations
 

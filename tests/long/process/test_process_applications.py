@@ -11,7 +11,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.support.client_examples import examples
+from tests.support.client_examples import example, examples
 from tests.support.preloaded import check_starts
 from tests.support.processes import PATIENCE_SECONDS, ProcessCluster, wait_until
 from tests.support.programs import WebServer
@@ -19,7 +19,8 @@ from tests.support.requirements import needs_library
 
 pytestmark = [needs_library(name) for name in ("fastapi", "uvicorn", "django", "flask", "gunicorn")]
 
-FASTAPI, DJANGO, FLASK = examples("recipes.md")[:3]
+FASTAPI, DJANGO = examples("recipes.md")[:2]
+FLASK = example("settings.md", "Flask")
 #: Each recipe gets a view of the other kind, and headers that tell the workers apart and have the age of their settings.
 FASTAPI += """
 import os

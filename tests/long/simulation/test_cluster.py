@@ -11,10 +11,11 @@ import pytest
 from hraft.errors import ChangeRefused, OutcomeUnknown
 from hraft.kv.commands import Set, encode_command
 from hraft.testing import Cluster, SafetyViolation
+from tests.support.client_examples import example
 from tests.support.paths import ROOT
 
 PAGE = ROOT / "docs" / "simulation.md"
-[PROGRAM, CURE, EXAMPLE] = re.findall(r"```python\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)
+[_, PROGRAM, CURE, EXAMPLE] = re.findall(r"```python\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)
 EXAMPLE_TESTS = re.findall(r"^def (test_\w+)", EXAMPLE, re.MULTILINE)
 
 
@@ -22,7 +23,7 @@ EXAMPLE_TESTS = re.findall(r"^def (test_\w+)", EXAMPLE, re.MULTILINE)
 def test_documented_example(name: str, hraft_cluster: Callable[..., Cluster]) -> None:
     """The examples run unchanged."""
     namespace: dict[str, Any] = {}
-    exec(compile(EXAMPLE, str(PAGE), "exec"), namespace)
+    exec(EXAMPLE.replace("from tally import Tally", example("embedding.md", "class Tally")), namespace)
     namespace[name](hraft_cluster)
 
 
@@ -44,15 +45,6 @@ def test_a_seed_finds_the_mistake_of_the_documented_program(hraft_cluster):
 
 def test_the_documented_cure_passes_with_each_seed(hraft_cluster):
     assert [] == list(failures_of_the_documented_program(hraft_cluster, PROGRAM, CURE))
-
-
-def test_documented_methods_exist() -> None:
-    """The table names existing methods."""
-    table = PAGE.read_text("utf-8").partition("| call | what it does |")[2]
-    rows = [row for row in table.splitlines() if row.startswith("| `")]
-    names = {name for row in rows for name in re.findall(r"`(\w+)", row.split("|")[1])} - {"Cluster", "now"}
-    assert names <= set(dir(Cluster)), names - set(dir(Cluster))
-    assert len(names) > 20
 
 
 class Moody:

@@ -1,4 +1,11 @@
-"""The manifest and the commands of docs/kubernetes.md, with played pods and with a real API server."""
+"""The manifest and the commands of docs/kubernetes.md, with played pods and with a real API server.
+
+Rolling updates run with the delays of a real Kubernetes, and the other procedures with a tenth of them. The files of the pods are
+in memory, because a stall of one shared disk would stop all nodes at once.
+
+The API server and the controllers of Kubernetes 1.34 also run the `kubectl` commands, at the Pod Security level `restricted`.
+Without a kubelet, they cannot run `exec` and `wait`.
+"""
 
 from __future__ import annotations
 

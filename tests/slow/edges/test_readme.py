@@ -91,6 +91,15 @@ def test_hraftd_with_curl(cluster: ProcessCluster) -> None:
     assert b"200" == curl("-o", "/dev/null", "-w", "%{http_code}", "-I", f"{url}/key/user1")
 
 
+@needs_program("curl")
+def test_the_guide_for_curl_prints_what_its_comments_show(hraft_node):
+    page = (ROOT / "docs" / "curl.md").read_text("utf-8").partition("## A lock")[0].replace("localhost:11000", hraft_node.url)
+    commands = re.findall(r"^    (curl .*?)(?: +# (.*))?$", page, re.MULTILINE)
+    assert commands
+    for command, shown in commands:
+        assert shown in subprocess.check_output([*shlex.split(command), "--fail"], text=True)
+
+
 def test_readme_programs(cluster: ProcessCluster) -> None:
     """The Python example of the README runs when pasted."""
     node = cluster.node().start().wait_until_started()

@@ -12,11 +12,13 @@ from typing import Any
 from unittest import TestCase
 
 from hraft.testing import Cluster, NodeProcess
+from tests.support.client_examples import example, examples
 from tests.support.paths import ROOT
 
 PAGE = ROOT / "docs" / "embedding.md"
-EXAMPLES = re.findall(r"```python\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)
-APPLICATION, COUNTER, _, IN_A_THREAD, TEST_WITH_A_NODE = EXAMPLES
+APPLICATION, COUNTER = examples("embedding.md")
+IN_A_THREAD = example("hosting.md", "blockingCallFromThread")
+TEST_WITH_A_NODE = example("simulation.md", "hraft_node")
 
 
 def test_the_example(hraft_cluster: Callable[..., Cluster]) -> None:

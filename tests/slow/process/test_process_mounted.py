@@ -1,4 +1,4 @@
-"""The application of docs/embedding.md that has the API below /store, with each kind of client."""
+"""The application of docs/hosting.md that has the API below /store, with each kind of client."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ import subprocess
 import sys
 
 from tests.support.browser import DashboardTab, chromium
-from tests.support.client_examples import PROGRAMS, examples
+from tests.support.client_examples import PROGRAMS, example
 from tests.support.dashboard_steps import try_keys
 from tests.support.ports import free_ports
 from tests.support.processes import PATIENCE_SECONDS, PATIENT, Node, ProcessCluster, wait_until
 
-APPLICATION = examples("embedding.md")[2]
+APPLICATION = example("hosting.md", "putChild")
 
 
 class ShopNode(Node):

@@ -20,7 +20,7 @@ from tests.support.processes import PATIENT, ProcessCluster, wait_until
 
 
 def old_behaviour(release):
-    """Return the pairs and forms with another outcome, because nodes of the release decide it (docs/operating.md)."""
+    """Return the pairs and forms with another outcome, because nodes of the release decide it (CHANGELOG.md)."""
     if release != "0.2.0":
         return set()
     # The lease of a time to live ends with its last key, also if the transaction then attaches another one. That never expires.

@@ -266,7 +266,7 @@ def _versions(there: Sequence[Look]) -> Iterator[Finding]:
     versions = sorted({look.status["version"] for look in there})
     if len(versions) > 1:
         told = ", ".join(f"{look.name} {look.status['version']}" for look in there)
-        advice = "finish the upgrade: docs/operating.md#upgrading"
+        advice = "finish the upgrade: docs/upgrading.md"
         yield Finding(Level.WARNING, "version", "all", seen=f"versions differ: {told}", advice=advice)
     else:
         yield Finding(Level.OK, "version", "all", seen=f"hraft {versions[0]}")

@@ -44,6 +44,12 @@ def doctor(session: Session, directories: tuple[str, ...], quiet: bool, ignored:
     """Check all members of a running cluster, or data directories, and print a solution for each problem.
 
     Changes nothing. Exit code 0: no problems; 1: warnings; 2: problems, or an invalid command line.
+
+    The address of one member is enough. Through a load balancer or a port forward, the quorum is taken from the leader. A member
+    that only this command cannot reach is skipped with a note.
+
+    With `--dir`, the command checks the permissions, the file system and the free space of a data directory. If no node uses the
+    directory, it also verifies all files.
     """
     nodes: dict[str, dict[str, Any]] = {}
     if directories:
