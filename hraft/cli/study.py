@@ -62,6 +62,14 @@ def _typed(prompt: str = "> ") -> Iterator[str]:
         yield line.strip()
 
 
+def _goes_on() -> bool:
+    for line in _typed("(Enter goes on, q ends) "):
+        if not line:
+            return True
+        _say("A story takes no other steps. To type your own, run `hraft study -`.")
+    return False
+
+
 def _play(lines: Iterable[tuple[int, str]], is_terminal: bool, is_typed: bool = False) -> None:
     stage, must_wait = Stage(), False
     _say(f"{LEGEND}\n")
@@ -70,7 +78,7 @@ def _play(lines: Iterable[tuple[int, str]], is_terminal: bool, is_typed: bool = 
     for number, line in lines:
         if not line:
             continue
-        if line == "quit" or (must_wait and next(_typed("(Enter goes on, q ends) "), None) is None):
+        if line == "quit" or (must_wait and not _goes_on()):
             return
         is_step = not line.startswith("#")
         must_wait = is_step and is_terminal and not is_typed

@@ -72,7 +72,11 @@ def test_no_steps_break_the_stage_or_raft(seed):
 @needs_posix
 @pytest.mark.parametrize(
     ("story", "typed", "shown", "absent"),
-    [("-", b"oops\ntimeout n1\nquit\n", "line 1: .*pre-candidate", "Error"), ("election", b"\nq\n", "> timeout n1", "> deliver")],
+    [
+        ("-", b"oops\ntimeout n1\nquit\n", "line 1: .*pre-candidate", "Error"),
+        ("election", b"\nq\n", "> timeout n1", "> deliver"),
+        ("election", b"crash n1\nq\n", "takes no other steps", "> timeout n1"),
+    ],
 )
 def test_a_terminal_waits_and_goes_on_after_a_wrong_step(story, typed, shown, absent):
     keyboard, terminal = os.openpty()
