@@ -31,11 +31,9 @@ def reference() -> Iterator[str]:
     for module in (hraft, hraft.testing):
         yield f"\n## `{module.__name__}`"
         for name in sorted(module.__all__):
-            if name.startswith("hraft_"):  # Fixtures are not called.
-                continue
             value = getattr(module, name)
             yield f"\n### {name}"
-            if name in _CONSTRUCTED or inspect.isfunction(value):
+            if name in _CONSTRUCTED or (inspect.isfunction(value) and module is hraft):  # The others are fixtures.
                 yield f"\n`{_call(name, value)}`"
             if value.__doc__:
                 yield _text(value.__doc__)

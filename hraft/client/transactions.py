@@ -107,7 +107,10 @@ class _Side:
 
 
 class Compare:
-    """The left side of a Comparison, such as `Compare("a").mod_revision == 7`. All numbers of a missing key are 0."""
+    """The left side of a Comparison, such as `Compare("a").mod_revision == 7`. All numbers of a missing key are 0.
+
+    The targets are `value`, `version`, `create_revision`, `mod_revision` and `lease`.
+    """
 
     def __init__(self, key: str | bytes, is_prefix: bool = False) -> None:
         named = to_bytes(key, "a key")

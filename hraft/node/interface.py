@@ -18,23 +18,24 @@ KEPT_BYTES = 16 * 1024 * 1024
 NEEDED_BYTES = 256 * 1024 * 1024
 
 
+# In hraft's own state machines, `check` may return the feature level that a command needs, and `apply` raises FormatUnknown for a
+# command of a later version. A state machine that contains a `KeyValueStore` passes `use_feature_level` on to it.
 class StateMachine(Protocol):
     """A deterministic state machine. All methods but `restored` are called in the reactor thread.
 
     It may also have a method `canonical_lines()`, which is used like `snapshot` but returns the same lines in the same order for
-    equal states. Then the members compare their states (see `hraft.node.corruption_check`). With a method `check(command)`, which
-    raises BadCommand for a command that `apply` does not support, such commands never reach the log. It may return the feature
-    level of hraft that a command needs. A state machine that contains a `KeyValueStore` passes `use_feature_level` on to it.
+    equal states. Then the members compare their states (docs/errors.md#state_differs). Often, `canonical_lines = snapshot` is
+    enough.
 
-    Often, `canonical_lines = snapshot` is enough. The leader calls `check`, and during an upgrade of hraft a follower does, too.
+    With a method `check(command)`, which raises BadCommand for a command that `apply` does not support, such commands never reach
+    the log. The leader calls it, and during an upgrade of hraft a follower does, too.
     """
 
     def apply(self, index: int, command: bytes) -> Any:
         """Carry out one committed command and return its result.
 
-        Must not raise for an invalid command: return an error as its result. Only a command of a later version of the application
-        raises FormatUnknown, which stops this node before its state differs from the others. Must be deterministic, so that all
-        nodes reach the same state: do not use the clock, random numbers, hash order or environment variables.
+        Must not raise for an invalid command: return an error as its result. An exception stops this node. Must be deterministic,
+        so that all nodes reach the same state: do not use the clock, random numbers, hash order or environment variables.
         """
 
     def snapshot(self) -> Iterable[bytes]:
@@ -82,6 +83,7 @@ class Timing(msgspec.Struct, frozen=True):
 
     @property
     def election_timeout_seconds(self) -> float:
+        """The election timeout in seconds instead of ticks."""
         return self.tick_seconds * self.election_timeout_ticks
 
 

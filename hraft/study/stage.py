@@ -130,6 +130,7 @@ class Stage:
 
     def restart(self, node: str) -> None:
         """Start a node again from its disk."""
+        self.stalled.discard(node)
         self._around(node, lambda: self.cluster.restart(node))
 
     def tick(self, node: str, ticks: str = "1") -> None:
@@ -167,7 +168,9 @@ class Stage:
 
     def empty(self, name: str) -> None:
         """Start a new node, which is no member yet."""
-        _check_names([*self.cluster.servers, name])
+        if (server := self.cluster.servers.get(name)) and (server.node or server.disk != Disk()):
+            raise WrongStep(f"{name} exists already; choose another name")
+        _check_names([*{*self.cluster.servers, name}])
         self.cluster.start_empty(name)
 
     def add(self, node: str, other: str) -> None:
@@ -244,6 +247,8 @@ class Stage:
         self._around(envelope.to, lambda: self.cluster.deliver(envelope))
 
     def _tell_decision(self, name: str, words: str) -> None:
+        if "just heard" in words:
+            words += f" (`tick {name} 10` ends that)"
         if not words.startswith("granted") and (line := f"  {name} {words}") not in self.told:
             self.told.append(line)
 

@@ -64,9 +64,26 @@ def test_no_steps_break_the_stage_or_raft(seed):
     verbs = [*STEPS, *["timeout", "deliver", "settle", "propose", "restart", "pass-time"] * 3]
     for _ in range(500):
         verb, words = chance.choice(verbs), chance.choices(["n1", "n2", "n3", "n4", "11"], k=chance.randrange(3))
-        with suppress(WrongStep):
+        try:
             stage.play(" ".join([verb, *words]) if verb != "voters" else "help")
+        except WrongStep as error:
+            if error.__cause__:  # A broken invariant.
+                raise
         assert len(table_of(stage.cluster)) > 3
+
+
+def test_a_voter_that_counts_on_a_crashed_leader_names_the_way_on():
+    steps = "timeout n1\nsettle\ncrash n1\ntimeout n2\nsettle\n"
+    [way_on] = re.findall(r"`(tick .*)`", study("-", typed=steps))
+    assert "n2 leader" in study("-", typed=f"{steps}{way_on}\ntimeout n2\nsettle\n")
+
+
+def test_empty_starts_a_node_that_was_added():
+    assert "n4 follower of n1" in study("-", typed="timeout n1\nsettle\nadd n1 n4\nempty n4\npass-time 20\n")
+
+
+def test_a_restart_ends_the_stall_of_a_disk():
+    assert "n1 leader" in study("-", typed="stall n1\nrestart n1\ntimeout n1\nsettle\n")
 
 
 @needs_posix

@@ -46,6 +46,6 @@ class PageTests(ClientTestCase):
         names = set(re.findall(r"\bclient\.(\w+)\(", text))
         self.assertIn("increment", names)
         self.assertEqual(set(), names - set(dir(Client)))
-        errors = set(re.findall(r"^\| `(\w+)`", text, re.MULTILINE))
+        errors = set(re.findall(r"\w+", " ".join(re.findall(r"^\| (`.*?) \|", text, re.MULTILINE))))
         self.assertIn("Refused", errors)
         self.assertEqual(set(), errors - set(hraft.__all__))

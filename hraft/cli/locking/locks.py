@@ -285,7 +285,7 @@ def lock(
     To protect a write to hraft, let its transaction compare the create_revision of HRAFT_FENCE_KEY with HRAFT_FENCE.
 
     After a signal, the command gets SIGTERM, and SIGKILL after 5 s. If the cluster does not respond, it gets SIGTERM when a fifth
-    of --ttl is left, and SIGKILL at a tenth. If the lock was broken, or was suspended with Ctrl-Z for more than --ttl, the
+    of --ttl is left, and SIGKILL at a tenth. If the lock was broken, or Ctrl-Z has suspended hraft for more than --ttl, the
     command is killed at once. Child processes are only stopped on Linux, and not if the command ends by itself.
 
     A script without `#!` is run by `/bin/sh`. If the command cannot be run, for example without `chmod +x`, `hraft` ends with

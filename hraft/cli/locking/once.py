@@ -60,7 +60,7 @@ def once(
 
     A period is done when COMMAND has ended with 0. Meanwhile other machines wait, and one of them takes over if it fails or its
     machine dies, even if that happens after its work. The exit code is 0 if the period was done already; otherwise as for `hraft
-    lock`. HRAFT_PERIOD contains the period.
+    lock`. HRAFT_PERIOD contains the period, and HRAFT_FENCE the fencing token.
 
     With --every, the period is the start of the present interval by the machine's clock, such as `2027-03-01T00:00:00Z`. Days
     begin at midnight UTC, and weeks on Monday. For months, pass `--period "$(date -u +%Y-%m)"`.

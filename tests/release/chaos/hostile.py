@@ -2,6 +2,8 @@
 
 Three real nodes, writers and attackers run on this machine. For each attack, the throughput and the 99th percentile of the
 writers are printed, before and during the attack. Exit status 1: an error, independent of the throughput.
+
+All writes must succeed with the same leader, and no node may need more than 64 MiB of additional memory.
 """
 
 from __future__ import annotations
