@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from importlib import import_module
 
 import click
 
@@ -54,12 +56,19 @@ def _read(name: str) -> str:
 
 
 def _typed(prompt: str = "> ") -> Iterator[str]:
+    with suppress(ImportError):
+        import_module("readline")  # It lets `input` recall and edit lines.
     while True:
-        click.echo(prompt, nl=False)
-        line = sys.stdin.buffer.readline().decode("utf-8", "replace")
-        if not line or line.strip() in ("q", "quit", "exit"):
+        try:
+            line = input(prompt).strip().encode("utf-8", "replace").decode()
+        except EOFError:
             return
-        yield line.strip()
+        except UnicodeDecodeError:
+            _say("That line is not text.")
+            continue
+        if line in ("q", "quit", "exit"):
+            return
+        yield line
 
 
 def _goes_on() -> bool:

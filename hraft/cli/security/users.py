@@ -92,7 +92,11 @@ _role = click.option(
     help="Role of the user; write includes read, and admin includes everything.",
 )
 _written = click.option(
-    "--write", "written", multiple=True, metavar="PREFIX", help="Allow writing only to keys with this prefix; may be repeated."
+    "--write",
+    "written",
+    multiple=True,
+    metavar="PREFIX",
+    help="Allow reading and writing only keys with this prefix; may be repeated.",
 )
 _read = click.option(
     "--read", "read", multiple=True, metavar="PREFIX", help="Allow reading only keys with this prefix; may be repeated."

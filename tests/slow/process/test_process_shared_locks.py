@@ -95,6 +95,17 @@ def test_the_script_writes_nothing_after_it_has_lost_the_lock(cluster):
     assert 404 == node.ask("GET", "/v1/kv/report").status
 
 
+@needs_curl
+@needs_jq
+def test_the_script_releases_the_lock_after_a_signal(cluster):
+    [node] = cluster.start(1, "--inmem")
+    with other_client(node, "curl") as script:
+        wait_until((cluster.folder / "began").exists, "the script has the lock")
+        os.killpg(script.pid, signal.SIGTERM)
+        assert 130 == script.wait(PATIENCE_SECONDS)
+    assert 0 == node.ask("GET", "/v1/locks").json()["count"]
+
+
 @in_thread
 def test_a_user_who_is_limited_to_the_keys_of_the_queue(cluster):
     token, users = "hraft_" + "t" * 43, cluster.folder / "users"
