@@ -38,13 +38,13 @@ def parser() -> argparse.ArgumentParser:
     return options
 
 
-def find(bug: PlantedBug, options: argparse.Namespace) -> Finding:
+def find(bug: PlantedBug, known: Finding, options: argparse.Namespace) -> Finding:
     """Plant one bug and run the tests and simulations."""
     test = worlds = broken = ""
     with tempfile.TemporaryDirectory() as folder:
         plant(bug, Path(folder))
         if not options.worlds_only:
-            test = found_by_tests(Path(folder), bug.area)
+            test = found_by_tests(Path(folder), bug.area, known.test)
         if not (options.tests_first and test) and (options.all_worlds or not bug.unseen):
             found = found_by_simulator(Path(folder), options.seeds, options.seconds, options.limit, bug.area)
             worlds, broken = (str(found.count), found.rule) if found.rule else (f"> {found.count}", "")
@@ -77,7 +77,7 @@ def main() -> int:
     bugs = [bug for bug in BUGS if not options.rules or bug.rule in options.rules]
     missed, known = [], read(PAGE.read_text("utf-8"))
     with ThreadPoolExecutor(options.jobs) as pool:
-        running = {pool.submit(find, bug, options): bug for bug in bugs}
+        running = {pool.submit(find, bug, known.get(bug.rule, Finding()), options): bug for bug in bugs}
         try:
             for done in as_completed(running):
                 bug, finding = running[done], done.result()

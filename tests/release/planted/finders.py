@@ -130,14 +130,20 @@ def found_by_simulator(folder: Path, seeds_count: int, seconds: float, limit_sec
     return Worlds(*json.loads(output.splitlines()[-1]))
 
 
-def found_by_tests(folder: Path, area: str) -> str:
-    """Return the name of the first unit test that fails; empty if all pass."""
-    arguments = ["-x", "-q", "-n", "0", "--no-header", "-p", "no:cacheprovider"]
-    arguments += ["-c", str(ROOT / "pyproject.toml"), "--rootdir", str(ROOT)]
+def found_by_tests(folder: Path, area: str, known_test: str = "") -> str:
+    """Return the name of the first unit test that fails; empty if all pass. To save time, `known_test` runs first."""
+    files = []
     for part in TESTS[area]:
         place = ROOT / "tests" / part
-        files = [place] if place.is_file() else sorted(place.glob("test_*.py"), reverse=True)
-        arguments += map(str, sorted(files, key=lambda path: path.name in _LAST))
+        found = [place] if place.is_file() else sorted(place.glob("test_*.py"), reverse=True)
+        files += sorted(found, key=lambda path: path.name in _LAST)
+    known_files = [path for path in files if f"def {known_test}(" in path.read_text("utf-8")]
+    return (known_files and _first_failure(folder, known_files, "-k", known_test)) or _first_failure(folder, files)
+
+
+def _first_failure(folder: Path, files: list[Path], *options: str) -> str:
+    arguments = ["-x", "-q", "-n", "0", "--no-header", "-p", "no:cacheprovider", *options]
+    arguments += ["-c", str(ROOT / "pyproject.toml"), "--rootdir", str(ROOT), *map(str, files)]
     status, output = run_planted(folder, [sys.executable, "-m", "pytest", *arguments], TESTS_TIMEOUT_SECONDS)
     if not status:
         return ""
