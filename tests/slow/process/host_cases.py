@@ -129,6 +129,10 @@ def fork_during_calls():
 
 def stalled_renewal(node_id):
     """The stall outlasts the lease. The first attempt that times out also closes the watch of the mirror."""
+    import logging  # The client only logs in programs that have imported it.
+
+    # This warning is true, and races with the end of the lease.
+    logging.getLogger("hraft").addFilter(lambda record: not record.msg.startswith("no node serves requests"))
     watching_mirror()
     lost, lease = threading.Event(), client.lease(2)
     lease.on_lost(lost.set)
