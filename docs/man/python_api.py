@@ -33,7 +33,7 @@ def reference() -> Iterator[str]:
         for name in sorted(module.__all__):
             value = getattr(module, name)
             yield f"\n### {name}"
-            if name in _CONSTRUCTED or (inspect.isfunction(value) and module is hraft):  # The others are fixtures.
+            if name in _CONSTRUCTED or (inspect.isfunction(value) and module is hraft):  # hraft.testing only has fixtures.
                 yield f"\n`{_call(name, value)}`"
             if value.__doc__:
                 yield _text(value.__doc__)
@@ -45,7 +45,8 @@ def _of_members(name: str, kind: type) -> Iterator[str]:
     if issubclass(kind, msgspec.Struct) and name not in (*_CONSTRUCTED, "Credentials"):
         yield f"\nFields: {', '.join(f'`{field}`' for field in kind.__struct_fields__)}."
     if issubclass(kind, Exception):
-        bases = [each.__name__ for each in kind.__mro__[1:-3] if each.__name__ in hraft.__all__ or each.__module__ == "builtins"]
+        parents = kind.__mro__[1 : kind.__mro__.index(Exception)]
+        bases = [each.__name__ for each in parents if each.__name__ in hraft.__all__ or each.__module__ == "builtins"]
         yield f"\nBase classes: {', '.join(f'`{base}`' for base in bases or ['Exception'])}."
     members = _members(kind)
     if twin := _TWINS.get(name):

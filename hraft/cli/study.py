@@ -60,7 +60,7 @@ def _typed(prompt: str = "> ") -> Iterator[str]:
         import_module("readline")  # It lets `input` recall and edit lines.
     while True:
         try:
-            line = input(prompt).strip().encode("utf-8", "replace").decode()
+            line = input(prompt).strip().encode("utf-8", "replace").decode()  # Some locales give surrogates for wrong bytes.
         except EOFError:
             return
         except UnicodeDecodeError:

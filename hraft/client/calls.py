@@ -186,8 +186,8 @@ class Calls:
     ) -> PutResult:
         """Set a key, and attach it to a lease if one is given.
 
-        With `ttl_seconds`, the cluster deletes the key after this time, unless it is set again. That is a number or a timedelta,
-        and is rounded up to whole seconds. Without it and without `lease`, the key no longer expires.
+        With `ttl_seconds`, the cluster deletes the key after this time, unless it is set again. The time is a number or a
+        timedelta, and is rounded up to whole seconds. Without `ttl_seconds` and `lease`, the key no longer expires.
 
         With `if_revision` or `if_absent`, the key is only set if it has that mod_revision or does not exist; otherwise
         ConditionFailed is raised. Raises LeaseNotFound.

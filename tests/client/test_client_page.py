@@ -10,9 +10,10 @@ import hraft
 from hraft.client.client import Client
 from hraft.kv.commands import Set
 from tests.client.client_cases import ClientTestCase
+from tests.support.client_examples import examples
 
 PAGE = Path(__file__).resolve().parent.parent.parent / "docs" / "client.md"
-EXAMPLES = re.findall(r"```python\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)
+EXAMPLES = examples(PAGE.name)
 
 
 class PageTests(ClientTestCase):

@@ -61,10 +61,21 @@ def test_the_reference_lists_every_public_name() -> None:
 
 
 def test_the_reference_has_the_fields_of_results() -> None:
-    rows = re.findall(r"^### (\w+)\n[^#]*^Fields: (.*)", (DOCS / "api.md").read_text("utf-8"), re.MULTILINE)
+    page = (DOCS / "api.md").read_text("utf-8")
+    rows = re.findall(r"^### (\w+)\n[^#]*^Fields: (.*)", page, re.MULTILINE)
     assert len(rows) > 15
     for name, fields in rows:
-        assert list(getattr(hraft, name).__struct_fields__) == re.findall(r"`(\w+)`", fields), name
+        kind = getattr(hraft, name)
+        assert list(kind.__struct_fields__) == re.findall(r"`(\w+)`", fields), name
+        properties = [key for key, member in public_members(kind) if isinstance(member, property)]
+        assert properties == re.findall(rf"^#### {name}\.(\w+)$", page, re.MULTILINE), name
+
+
+def test_the_reference_has_the_methods_of_the_client_and_the_cluster() -> None:
+    for kind in (hraft.AsyncioClient, hraft.testing.Cluster):
+        names = set(re.findall(rf"^#### {kind.__name__}\.(\w+)$", (DOCS / "api.md").read_text("utf-8"), re.MULTILINE))
+        assert names <= set(dir(kind))
+        assert len(names) > 20
 
 
 def test_examples_use_only_the_public_api() -> None:

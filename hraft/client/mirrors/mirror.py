@@ -57,15 +57,15 @@ class Mirror(Follower, Mapping[str, KeyValue]):
         return len(self._content)
 
     def keys(self) -> KeysView[str]:
-        """Return the names of one moment."""
+        """Return the current names. Later changes do not affect the result."""
         return self._content.copy().keys()
 
     def items(self) -> ItemsView[str, KeyValue]:
-        """Return the names and records of one moment."""
+        """Return the current names and records. Later changes do not affect the result."""
         return self._content.copy().items()
 
     def values(self) -> ValuesView[KeyValue]:
-        """Return the records of one moment."""
+        """Return the current records. Later changes do not affect the result."""
         return self._content.copy().values()
 
     def __repr__(self) -> str:

@@ -11,11 +11,11 @@ import pytest
 from hraft.errors import ChangeRefused, OutcomeUnknown
 from hraft.kv.commands import Set, encode_command
 from hraft.testing import Cluster, SafetyViolation
-from tests.support.client_examples import example
+from tests.support.client_examples import example, examples
 from tests.support.paths import ROOT
 
 PAGE = ROOT / "docs" / "simulation.md"
-[_, PROGRAM, CURE, EXAMPLE] = re.findall(r"```python\n(.*?)```", PAGE.read_text("utf-8"), re.DOTALL)
+[_, PROGRAM, CURE, EXAMPLE] = examples(PAGE.name)
 EXAMPLE_TESTS = re.findall(r"^def (test_\w+)", EXAMPLE, re.MULTILINE)
 
 

@@ -21,6 +21,7 @@ pytestmark = pytest.mark.real_starts
 
 README = ROOT / "README.md"
 PROGRAM, SIMULATED_TEST = examples("../README.md")
+CURL_AND_OUTPUT = re.compile(r"^    (curl .*?)(?: +# (.*))?$", re.MULTILINE)
 
 
 def test_first_steps(cluster: ProcessCluster) -> None:
@@ -65,7 +66,7 @@ def test_readme_with_curl(cluster: ProcessCluster) -> None:
         defaults = "" if "--haddr" in options else "--haddr localhost:11000 --raddr localhost:12000 "
         node.command = lambda options=defaults + options: [*cluster.twist, "hraft", *localised(options)]
         node.start().wait_until_started()
-    commands = re.findall(r"^    (curl .*?)(?: +# (.*))?$", text, re.MULTILINE)
+    commands = CURL_AND_OUTPUT.findall(text)
     assert len(commands) == 4
     for number, (command, shown) in enumerate(commands):
         if number == 2:
@@ -94,7 +95,7 @@ def test_hraftd_with_curl(cluster: ProcessCluster) -> None:
 @needs_program("curl")
 def test_the_guide_for_curl_prints_what_its_comments_show(hraft_node):
     page = (ROOT / "docs" / "curl.md").read_text("utf-8").partition("## A lock")[0].replace("localhost:11000", hraft_node.url)
-    commands = re.findall(r"^    (curl .*?)(?: +# (.*))?$", page, re.MULTILINE)
+    commands = CURL_AND_OUTPUT.findall(page)
     assert commands
     for command, shown in commands:
         assert shown in subprocess.check_output([*shlex.split(command), "--fail"], text=True)
