@@ -35,13 +35,15 @@ _NOT_READY_SECONDS = 0.5
 _SLOW_SECONDS = 0.5
 #: How long the client expects an overload to last.
 _OVERLOAD_SECONDS = 30.0
+#: Even then, an attempt in the background keeps this much of its time for a probe and a retry.
+_RESERVE_SECONDS = 2.5
 #: The watches of a node end when it has not responded for so long, although another one has.
 _WATCH_SECONDS = 3.0
 #: A timer that is later than this shows that the program itself is busy. Then it causes the delay, because a request on a
 #: new connection needs so many turns of its event loop.
 BUSY_SECONDS, _LAGS_COUNT = 0.1, 8
-#: The intervals at which an attempt looks at its probes.
-_FIRST_LOOK_SECONDS, _LAST_LOOK_SECONDS = 0.02, 0.5
+#: The intervals at which an attempt looks at its probes grow from this time to this share of its own.
+_FIRST_LOOK_SECONDS, _LAST_LOOK_SHARE = 0.02, 0.05
 
 
 class _Probe:
@@ -51,6 +53,8 @@ class _Probe:
         self.has_ended = self.is_refused = self.is_slow = self.is_full = False
         #: After a response: from when on it shows that this way is better than that of an earlier attempt.
         self.wins_at = inf
+        #: How long it has taken, if its node can serve requests.
+        self.served_seconds = inf
 
 
 class Probes:
@@ -79,13 +83,15 @@ class Probes:
         probe = self._latest.get(url)
         return probe is not None and probe.began_at >= since and probe.wins_at < inf
 
-    def probe(self, url: str, since: float, known: list[_Probe], is_fresh: bool) -> _Probe:
+    def probe(self, url: str, since: float, known: list[_Probe], is_fresh: bool, lost_until: float = -inf) -> _Probe:
         """Return a probe that is recent or began after `since`, and is not among the known ones. Raises NoThread.
 
         With `is_fresh`, it has a new connection: what has ended one without notice, such as a firewall, may have ended all.
+        A probe without a response is not shared if it began before `lost_until`.
         """
         now, probe = self._driver.seconds(), self._latest.get(url)
-        if probe is None or probe in known or probe.began_at < (since if probe.has_ended else now - _SHARED_SECONDS):
+        lost_until = max(lost_until, now - _SHARED_SECONDS)
+        if probe is None or probe in known or probe.began_at < (since if probe.has_ended else lost_until):
             if is_fresh:
                 self._driver.close_idle_connections(url)
             probe = _Probe(url, now)
@@ -109,6 +115,8 @@ class Probes:
                 return
             # Among nodes that are all slow, one can be faster by chance. So the attempt gets the time of the probe once more.
             probe.wins_at = now + (now - probe.began_at) + (_NOT_READY_SECONDS if stream.status >= 500 else 0.0)
+            if stream.status < 500:
+                probe.served_seconds = now - probe.began_at
         except ClientError as error:
             probe.is_refused = not (isinstance(error, NoResponse) and error.has_timed_out)
         finally:
@@ -202,8 +210,11 @@ class Wait:
         if self._look_at == self._sent_at + self._silence_seconds:
             probes.on_late(self._url, self._silence_seconds)
         late_seconds, lag_seconds = now - self._sent_at - self._silence_seconds, now - self._look_at
+        interval_seconds = max(_FIRST_LOOK_SECONDS, min(late_seconds / 2, self._span_seconds * _LAST_LOOK_SHARE))
+        seconds = min(interval_seconds, self._deadline - now)
         for probe in self._own:
-            if probe.wins_at <= now or (probe.is_full and probe.url != self._url and self._takes_full_node(now)):
+            has_won = probe.wins_at <= now or self._is_last_chance(probe, now, now + seconds)
+            if has_won or (probe.is_full and probe.url != self._url and self._takes_full_node(now)):
                 probes.endpoints.prefer(probe.url)
                 return 0.0
             if probe.url == self._url and probe.is_refused:  # It takes no connections anymore.
@@ -213,7 +224,6 @@ class Wait:
                 self._probe_if_due(now, self._probe_at)
         except NoThread:
             return 0.0
-        seconds = min(max(late_seconds / 2, _FIRST_LOOK_SECONDS), _LAST_LOOK_SECONDS, self._deadline - now)
         self._look_at = now + seconds
         return seconds
 
@@ -224,6 +234,14 @@ class Wait:
             if not probe.has_ended and now - probe.began_at > _SLOW_SECONDS:
                 self._probes.overloaded_until = now + _OVERLOAD_SECONDS
         return now - self._sent_at
+
+    def _is_last_chance(self, probe: _Probe, now: float, next_look_at: float) -> bool:
+        """Return whether a retry that is about as slow as the probe would be in time now, but not at the next look.
+
+        Only in the background does an attempt wait until the deadline of its call.
+        """
+        seconds = probe.served_seconds
+        return self._is_background and now + seconds < self._deadline < next_look_at + 1.25 * seconds
 
     def _takes_full_node(self, now: float) -> bool:
         """A full node serves a renewal, too, but needs a new connection for each. So that is the last resort."""
@@ -238,20 +256,25 @@ class Wait:
         """Probe the other nodes in turn, and then the address of the attempt itself, on another connection."""
         own, endpoints = self._own, self._probes.endpoints
         may_stay = self._is_background and not self._request.is_streamed
+        # What has lost this attempt may have lost a probe of that time, too. A renewal has no time to find that out.
+        lost_until = self._sent_at + self._span_seconds / 4 if may_stay else -inf
         if not own and may_stay and self._probes.has_heard(self._url, self._sent_at):
             # Another call has left a connection that works, while this one may still wait for its handshake.
-            own.append(self._probes.probe(self._url, self._sent_at, own, is_fresh=False))
+            own.append(self._probes.probe(self._url, self._sent_at, own, is_fresh=False, lost_until=lost_until))
             self._probe_at = now + self._silence_seconds
             return
         if any(probe.wins_at < inf for probe in own) or sum(not probe.is_refused for probe in own) >= _PROBES_COUNT:
             return
         if now < self._probes.overloaded_until:
-            due_at = max(due_at, self._sent_at + self._span_seconds * (2 + sum(not probe.is_refused for probe in own)) / 4)
+            delay_seconds = self._span_seconds * (2 + sum(not probe.is_refused for probe in own)) / 4
+            if may_stay and not own:
+                delay_seconds = min(delay_seconds, self._span_seconds - _RESERVE_SECONDS)
+            due_at = max(due_at, self._sent_at + delay_seconds)
         asked = [probe.url for probe in own]
         url = next((url for url in endpoints.in_order() if url != self._url and url not in asked), self._url)
         has_found_member = asked == [self._url] and url not in endpoints.urls
         if now >= due_at or has_found_member or (own and own[-1].is_refused):
             if not own:
                 self._probes.check_members(self._url)
-            own.append(self._probes.probe(url, self._sent_at, own, is_fresh=bool(own) or url == self._url))
+            own.append(self._probes.probe(url, self._sent_at, own, is_fresh=bool(own) or url == self._url, lost_until=lost_until))
             self._probe_at = now + max(_SLOW_SECONDS, min(self._deadline - now, limits.CLIENT_TIMEOUT_SECONDS) / 3)

@@ -9,6 +9,7 @@ from hraft import Credentials, Unavailable
 from hraft.client.drivers.interface import CONNECT_TIMEOUT, NotSent
 from hraft.client.routing.probes import PROBE_PATH
 from hraft.simulation.hosting.client_driver import SimulatedClient
+from hraft.simulation.hosting.connections import Fate
 from tests.support.simulated_fleet import Fleet, Program
 
 
@@ -300,3 +301,34 @@ def test_a_renewal_leaves_a_node_that_falls_silent_after_a_last_response(scene):
     scene.client._caller.probes.heard_at[f"http://{scene.node.http_address}"] = scene.driver.seconds()
     scene.fleet.run(10)
     assert leases[0].is_held
+
+
+@pytest.mark.parametrize("endpoints_count", [1, 3])
+@pytest.mark.parametrize("has_heard", [False, True])
+@pytest.mark.parametrize("lost_probe_share", [None, -0.1, 0.2])
+def test_a_renewal_that_is_lost_on_busy_nodes_is_repeated_in_time(scene, endpoints_count, has_heard, lost_probe_share):
+    """The first quarter of its time loses all responses, also that to the probe of another call."""
+
+    async def renew(seconds):
+        client = SimulatedClient(scene.driver, scene.fleet.endpoints[:endpoints_count])
+        lease, probes = await client.lease(60), client._caller.probes
+        probes.overloaded_until, urls = float("inf"), probes.endpoints.in_order()
+        probes.check_members = lambda url: None  # As behind a balancer.
+        routes.fate = lambda connection, is_response: Fate.FORGET if is_response else Fate.ARRIVE
+        later(1 + seconds / 4, delattr, routes, "fate")
+        if lost_probe_share is not None:
+            for url in urls:
+                later(1 + seconds * lost_probe_share, probes.probe, url, scene.driver.seconds(), [], True)
+        await asyncio.sleep(1)
+        if has_heard:
+            probes.heard_at[urls[0]] = scene.driver.seconds() + 0.01
+        try:
+            await client._scoped(client._scope.child(is_background=True)).renew(lease.id, seconds)
+        except Unavailable:
+            failed.append(seconds)
+
+    failed, routes, later = [], scene.fleet.routes, scene.driver.loop.call_later
+    routes.work_seconds = lambda node: 0.8
+    for tenths in range(30, 101, 5):
+        scene.run(renew(tenths / 10))
+    assert failed == []
