@@ -20,6 +20,7 @@ from hraft.client.routing.batches import Batches
 from hraft.client.routing.clusters import TWO_CLUSTERS, WRONG_CLUSTER, has_ids, has_same_ids
 from hraft.client.routing.endpoints import CLIENT_MEMBER_CHECK_SECONDS, EndpointList, Round, Way
 from hraft.client.routing.event_log import EventLog
+from hraft.client.routing.hedges import Hedge
 from hraft.client.routing.key_paths import KeyPaths
 from hraft.client.routing.outcomes import Verdict, classify, is_from_stranger, is_page, is_result_of_all_attempts
 from hraft.client.routing.probes import ANONYMOUS, Probes, Wait
@@ -238,13 +239,19 @@ class Caller:
             headers[_HEADER] = request.cluster
         now = self.driver.seconds()
         until = deadline if scope.is_background else self.timeouts.end_of_patience(now, deadline)
-        wait = Wait(self.probes, url, now, silence_seconds, until, request, scope.is_background)
+        hedge = self._hedge(request, credentials, scope) if request.is_renewal and scope.is_background else None
+        wait = Wait(self.probes, url, now, silence_seconds, until, request, scope.is_background, hedge)
         # Without patience, a handshake has a short limit of its own.
         patience = wait.more_seconds if now + silence_seconds < until or scope.is_background else None
         if scope.is_background and request.is_streamed and self.probes.has_heard(url, now - _HEARD_SECONDS):
             # It would need a new connection to any other node, too.
             silence_seconds = max(0.001, min(deadline - now, CLIENT_TIMEOUT_SECONDS))
-        stream = await self.driver.send(request.method, target, headers, request.body, silence_seconds, scope, patience)
+        try:
+            stream = await self.driver.send(request.method, target, headers, request.body, silence_seconds, scope, patience)
+        except NoResponse:
+            if hedge is None or hedge.response is None:
+                raise
+            return hedge.response
         silence_seconds = max(silence_seconds, wait.responded())  # A slow node is slow with the body, too.
         if request.is_streamed and stream.status == 200 and not is_page(stream.headers):
             return Response(url, stream.status, stream.headers, stream=stream)
@@ -260,6 +267,15 @@ class Caller:
             scope.discard(stream.close)
             stream.close()
         return Response(url, stream.status, stream.headers, b"".join(pieces))
+
+    def _hedge(self, request: Request, credentials: Credentials | None, scope: Scope) -> Hedge:
+        async def send(url: str) -> Response:
+            # It may outlast the attempt, because to give it up would cost its connection.
+            seconds, deadline = CLIENT_TIMEOUT_SECONDS, self.driver.seconds() + CLIENT_TIMEOUT_SECONDS
+            # As an ordinary request, it gets no hedge of its own. The node recognises a renewal by its path.
+            return await self._exchange(url, replace(request, is_renewal=False), credentials, seconds, deadline, scope)
+
+        return Hedge(self.driver, send)
 
 
 class _Call:

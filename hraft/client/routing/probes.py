@@ -18,6 +18,7 @@ from hraft import limits
 from hraft.client.drivers.interface import NoResponse, NoThread
 from hraft.client.errors import ClientError
 from hraft.client.routing.endpoints import CLIENT_MEMBER_CHECK_SECONDS, EndpointList
+from hraft.client.routing.hedges import Hedge
 from hraft.client.routing.scope import Scope
 from hraft.client.wire.messages import Request
 
@@ -35,15 +36,15 @@ _NOT_READY_SECONDS = 0.5
 _SLOW_SECONDS = 0.5
 #: How long the client expects an overload to last.
 _OVERLOAD_SECONDS = 30.0
-#: Even then, an attempt in the background keeps this much of its time for a probe and a retry.
-_RESERVE_SECONDS = 2.5
 #: The watches of a node end when it has not responded for so long, although another one has.
 _WATCH_SECONDS = 3.0
 #: A timer that is later than this shows that the program itself is busy. Then it causes the delay, because a request on a
 #: new connection needs so many turns of its event loop.
 BUSY_SECONDS, _LAGS_COUNT = 0.1, 8
-#: The intervals at which an attempt looks at its probes grow from this time to this share of its own.
-_FIRST_LOOK_SECONDS, _LAST_LOOK_SHARE = 0.02, 0.05
+#: The intervals at which an attempt looks at its probes.
+_FIRST_LOOK_SECONDS, _LAST_LOOK_SECONDS = 0.02, 0.5
+#: A renewal looks again after at most this share of its remaining time, which its hedge may need.
+_LOOK_SHARE = 0.07
 
 
 class _Probe:
@@ -169,6 +170,7 @@ class Wait:
 
     __slots__ = (
         "_deadline",
+        "_hedge",
         "_is_background",
         "_look_at",
         "_own",
@@ -189,10 +191,12 @@ class Wait:
         deadline: float,
         request: Request,
         is_background: bool,
+        hedge: Hedge | None,
     ) -> None:
         """`is_background` means that the program does not wait for the request."""
         self._probes = probes
         self._request = request
+        self._hedge = hedge
         self._is_background = is_background
         self._url = url
         self._sent_at = sent_at
@@ -210,11 +214,13 @@ class Wait:
         if self._look_at == self._sent_at + self._silence_seconds:
             probes.on_late(self._url, self._silence_seconds)
         late_seconds, lag_seconds = now - self._sent_at - self._silence_seconds, now - self._look_at
-        interval_seconds = max(_FIRST_LOOK_SECONDS, min(late_seconds / 2, self._span_seconds * _LAST_LOOK_SHARE))
-        seconds = min(interval_seconds, self._deadline - now)
+        if self._hedge is not None and self._hedge.response is not None:
+            probes.endpoints.prefer(self._hedge.response.url)
+            return 0.0
+        if self._is_hedged(now):
+            return self._look_again(now, late_seconds / 2)
         for probe in self._own:
-            has_won = probe.wins_at <= now or self._is_last_chance(probe, now, now + seconds)
-            if has_won or (probe.is_full and probe.url != self._url and self._takes_full_node(now)):
+            if probe.wins_at <= now or (probe.is_full and probe.url != self._url and self._takes_full_node(now)):
                 probes.endpoints.prefer(probe.url)
                 return 0.0
             if probe.url == self._url and probe.is_refused:  # It takes no connections anymore.
@@ -224,6 +230,12 @@ class Wait:
                 self._probe_if_due(now, self._probe_at)
         except NoThread:
             return 0.0
+        return self._look_again(now, late_seconds / 2)
+
+    def _look_again(self, now: float, wanted_seconds: float) -> float:
+        if self._hedge is not None:
+            wanted_seconds = min(wanted_seconds, (self._deadline - now) * _LOOK_SHARE)
+        seconds = min(max(wanted_seconds, _FIRST_LOOK_SECONDS), _LAST_LOOK_SECONDS, self._deadline - now)
         self._look_at = now + seconds
         return seconds
 
@@ -235,13 +247,15 @@ class Wait:
                 self._probes.overloaded_until = now + _OVERLOAD_SECONDS
         return now - self._sent_at
 
-    def _is_last_chance(self, probe: _Probe, now: float, next_look_at: float) -> bool:
-        """Return whether a retry that is about as slow as the probe would be in time now, but not at the next look.
-
-        Only in the background does an attempt wait until the deadline of its call.
-        """
-        seconds = probe.served_seconds
-        return self._is_background and now + seconds < self._deadline < next_look_at + 1.25 * seconds
+    def _is_hedged(self, now: float) -> bool:
+        """Start the hedge if a retry after the win of a probe might come too late. Return whether it may still succeed."""
+        if (hedge := self._hedge) is None:
+            return False
+        for probe in self._own:
+            seconds = probe.served_seconds
+            if not hedge.has_started and now + seconds < self._deadline < max(now, probe.wins_at) + 2 * seconds:
+                hedge.start(probe.url)
+        return hedge.has_started and not hedge.has_failed
 
     def _takes_full_node(self, now: float) -> bool:
         """A full node serves a renewal, too, but needs a new connection for each. So that is the last resort."""
@@ -257,7 +271,7 @@ class Wait:
         own, endpoints = self._own, self._probes.endpoints
         may_stay = self._is_background and not self._request.is_streamed
         # What has lost this attempt may have lost a probe of that time, too. A renewal has no time to find that out.
-        lost_until = self._sent_at + self._span_seconds / 4 if may_stay else -inf
+        lost_until = self._sent_at + self._span_seconds / 4 if self._hedge is not None else -inf
         if not own and may_stay and self._probes.has_heard(self._url, self._sent_at):
             # Another call has left a connection that works, while this one may still wait for its handshake.
             own.append(self._probes.probe(self._url, self._sent_at, own, is_fresh=False, lost_until=lost_until))
@@ -266,10 +280,7 @@ class Wait:
         if any(probe.wins_at < inf for probe in own) or sum(not probe.is_refused for probe in own) >= _PROBES_COUNT:
             return
         if now < self._probes.overloaded_until:
-            delay_seconds = self._span_seconds * (2 + sum(not probe.is_refused for probe in own)) / 4
-            if may_stay and not own:
-                delay_seconds = min(delay_seconds, self._span_seconds - _RESERVE_SECONDS)
-            due_at = max(due_at, self._sent_at + delay_seconds)
+            due_at = max(due_at, self._sent_at + self._span_seconds * (2 + sum(not probe.is_refused for probe in own)) / 4)
         asked = [probe.url for probe in own]
         url = next((url for url in endpoints.in_order() if url != self._url and url not in asked), self._url)
         has_found_member = asked == [self._url] and url not in endpoints.urls

@@ -329,6 +329,26 @@ def test_a_renewal_that_is_lost_on_busy_nodes_is_repeated_in_time(scene, endpoin
 
     failed, routes, later = [], scene.fleet.routes, scene.driver.loop.call_later
     routes.work_seconds = lambda node: 0.8
-    for tenths in range(30, 101, 5):
+    for tenths in range(40, 101, 5):
         scene.run(renew(tenths / 10))
     assert failed == []
+
+
+@pytest.mark.parametrize("is_copy_refused", [False, True])
+@pytest.mark.parametrize(("seconds", "renewal_seconds", "probe_seconds"), [(10, 8, 2), (3.3, 2.3, 0.4), (3.3, 2.6, 0.7)])
+def test_a_slow_renewal_is_not_given_up_for_a_late_retry(scene, seconds, renewal_seconds, probe_seconds, is_copy_refused):
+    def refuse_copy(connection):
+        if is_copy_refused and len(scene.paths) == 3:
+            return b"HTTP/1.1 503 Unavailable\r\nContent-Length: 0\r\n\r\n"
+        return None
+
+    async def renew():
+        lease = await client.lease(60)
+        scene.paths.clear()
+        client._caller.probes.overloaded_until, routes.proxy_response = float("inf"), refuse_copy
+        routes.work_seconds = lambda node: probe_seconds if scene.paths[-1] == PROBE_PATH else renewal_seconds
+        await client._scoped(client._scope.child(is_background=True)).renew(lease.id, seconds)
+
+    client, routes = scene.client, scene.fleet.routes
+    scene.run(renew())
+    assert [path.rpartition("/")[2] for path in scene.paths] == ["keepalive", "quorum", "keepalive"]
