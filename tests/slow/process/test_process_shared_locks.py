@@ -106,6 +106,17 @@ def test_the_script_releases_the_lock_after_a_signal(cluster):
     assert 0 == node.ask("GET", "/v1/locks").json()["count"]
 
 
+@needs_curl
+@needs_jq
+@in_thread
+def test_the_script_can_be_killed_while_it_waits(cluster):
+    [node] = cluster.start(1, "--inmem")
+    with BlockingClient(node.http_address) as client, client.lock("nightly"), other_client(node, "curl") as script:
+        wait_until(lambda: client.count("nightly/") == 2, "the script waits")
+        script.terminate()
+        assert -signal.SIGTERM == script.wait(PATIENCE_SECONDS)
+
+
 @in_thread
 def test_a_user_who_is_limited_to_the_keys_of_the_queue(cluster):
     token, users = "hraft_" + "t" * 43, cluster.folder / "users"
