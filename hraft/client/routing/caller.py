@@ -20,7 +20,7 @@ from hraft.client.routing.batches import Batches
 from hraft.client.routing.clusters import TWO_CLUSTERS, WRONG_CLUSTER, has_ids, has_same_ids
 from hraft.client.routing.endpoints import CLIENT_MEMBER_CHECK_SECONDS, EndpointList, Round, Way
 from hraft.client.routing.event_log import EventLog
-from hraft.client.routing.hedges import Hedge
+from hraft.client.routing.hedges import Hedge, Overtaken
 from hraft.client.routing.key_paths import KeyPaths
 from hraft.client.routing.outcomes import Verdict, classify, is_from_stranger, is_page, is_result_of_all_attempts
 from hraft.client.routing.probes import ANONYMOUS, Probes, Wait
@@ -210,10 +210,11 @@ class Caller:
 
         If the node refuses the credentials, and their file has new ones, the request is sent once more with these.
         The request fails if nothing arrives for `silence_seconds` while other nodes respond, or after `timeout_seconds` in
-        total. Raises NotSent, ResponseLost, BadResponse.
+        total. Raises NotSent, ResponseLost, BadResponse, and for a renewal in the background Overtaken.
         """
         deadline, credentials, scope = self.driver.seconds() + timeout_seconds, self.credentials, scope or self.scope
-        response = await self._exchange(url, request, credentials, min(silence_seconds, timeout_seconds), deadline, scope)
+        send = self._exchange_with_hedge if request.is_renewal and scope.is_background else self._exchange
+        response = await send(url, request, credentials, min(silence_seconds, timeout_seconds), deadline, scope)
         if response.status > 400 and self.credentials is not None and _refuses_login(response):
             # Another call may have read the file already, so compare with what this one has sent.
             renewed = self.credentials = self.credentials._read_again()
@@ -224,8 +225,33 @@ class Caller:
                 return await self._exchange(url, request, renewed, min(silence_seconds, remaining_seconds), deadline, scope)
         return response
 
-    async def _exchange(
+    async def _exchange_with_hedge(
         self, url: str, request: Request, credentials: Credentials | None, silence_seconds: float, deadline: float, scope: Scope
+    ) -> Response:
+        async def send_copy(url: str) -> Response:
+            # It may outlast the attempt, because to give it up would cost its connection.
+            seconds = CLIENT_TIMEOUT_SECONDS
+            return await self._exchange(url, request, credentials, seconds, self.driver.seconds() + seconds, scope)
+
+        hedge = Hedge(scope, send_copy)
+        try:
+            response = await self._exchange(url, request, credentials, silence_seconds, deadline, scope, hedge)
+        except NoResponse as error:
+            await hedge.take_over(error, deadline)
+            raise
+        if response.status >= 500:
+            await hedge.take_over(NoResponse(f"status {response.status}"), deadline)
+        return response
+
+    async def _exchange(
+        self,
+        url: str,
+        request: Request,
+        credentials: Credentials | None,
+        silence_seconds: float,
+        deadline: float,
+        scope: Scope,
+        hedge: Hedge | None = None,
     ) -> Response:
         if scope.reason is not None:
             raise NotSent(str(scope.reason))
@@ -239,19 +265,13 @@ class Caller:
             headers[_HEADER] = request.cluster
         now = self.driver.seconds()
         until = deadline if scope.is_background else self.timeouts.end_of_patience(now, deadline)
-        hedge = self._hedge(request, credentials, scope) if request.is_renewal and scope.is_background else None
         wait = Wait(self.probes, url, now, silence_seconds, until, request, scope.is_background, hedge)
         # Without patience, a handshake has a short limit of its own.
         patience = wait.more_seconds if now + silence_seconds < until or scope.is_background else None
         if scope.is_background and request.is_streamed and self.probes.has_heard(url, now - _HEARD_SECONDS):
             # It would need a new connection to any other node, too.
             silence_seconds = max(0.001, min(deadline - now, CLIENT_TIMEOUT_SECONDS))
-        try:
-            stream = await self.driver.send(request.method, target, headers, request.body, silence_seconds, scope, patience)
-        except NoResponse:
-            if hedge is None or hedge.response is None:
-                raise
-            return hedge.response
+        stream = await self.driver.send(request.method, target, headers, request.body, silence_seconds, scope, patience)
         silence_seconds = max(silence_seconds, wait.responded())  # A slow node is slow with the body, too.
         if request.is_streamed and stream.status == 200 and not is_page(stream.headers):
             return Response(url, stream.status, stream.headers, stream=stream)
@@ -267,15 +287,6 @@ class Caller:
             scope.discard(stream.close)
             stream.close()
         return Response(url, stream.status, stream.headers, b"".join(pieces))
-
-    def _hedge(self, request: Request, credentials: Credentials | None, scope: Scope) -> Hedge:
-        async def send(url: str) -> Response:
-            # It may outlast the attempt, because to give it up would cost its connection.
-            seconds, deadline = CLIENT_TIMEOUT_SECONDS, self.driver.seconds() + CLIENT_TIMEOUT_SECONDS
-            # As an ordinary request, it gets no hedge of its own. The node recognises a renewal by its path.
-            return await self._exchange(url, replace(request, is_renewal=False), credentials, seconds, deadline, scope)
-
-        return Hedge(self.driver, send)
 
 
 class _Call:
@@ -394,6 +405,10 @@ class _Call:
                     self._has_unknown_outcome, response = True, replace(response, had_unknown_outcome=False)
             else:
                 response = await caller.key_paths.send(way.url, request, silence_seconds, longest_seconds, self._scope)
+        except Overtaken as overtaken:
+            self._no_response(ways, way.url, overtaken.error, sent_at)
+            response, sent_at = overtaken.response, overtaken.sent_at
+            ways.switch(response.url)
         except NoResponse as error:
             self._has_unknown_outcome |= request.is_write and not isinstance(error, NotSent)
             self._check_scope()  # Its end says nothing about the node.

@@ -273,6 +273,10 @@ class Round:
         if self._is_following:
             self._endpoints.redirect_failed()
 
+    def switch(self, url: str) -> None:
+        """A copy of the request has gone to this node. What is reported next is about that."""
+        self._way = Way(url)
+
     def repeat(self) -> None:
         """The same way should be tried again."""
         self._next = self._way

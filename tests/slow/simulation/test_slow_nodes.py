@@ -6,8 +6,9 @@ from contextlib import closing
 import pytest
 
 from hraft import Credentials, Unavailable
-from hraft.client.drivers.interface import CONNECT_TIMEOUT, NotSent
+from hraft.client.drivers.interface import CONNECT_TIMEOUT, NoResponse, NotSent
 from hraft.client.routing.probes import PROBE_PATH
+from hraft.client.wire.messages import Response
 from hraft.simulation.hosting.client_driver import SimulatedClient
 from hraft.simulation.hosting.connections import Fate
 from tests.support.simulated_fleet import Fleet, Program
@@ -334,8 +335,10 @@ def test_a_renewal_that_is_lost_on_busy_nodes_is_repeated_in_time(scene, endpoin
     assert failed == []
 
 
-@pytest.mark.parametrize("is_copy_refused", [False, True])
-@pytest.mark.parametrize(("seconds", "renewal_seconds", "probe_seconds"), [(10, 8, 2), (3.3, 2.3, 0.4), (3.3, 2.6, 0.7)])
+@pytest.mark.parametrize(
+    ("seconds", "renewal_seconds", "probe_seconds", "is_copy_refused"),
+    [(10, 8, 2, False), (10, 8, 2, True), (10, 9.5, 1.5, False), (3.3, 2.3, 0.4, False), (3.3, 2.6, 0.7, False)],
+)
 def test_a_slow_renewal_is_not_given_up_for_a_late_retry(scene, seconds, renewal_seconds, probe_seconds, is_copy_refused):
     def refuse_copy(connection):
         if is_copy_refused and len(scene.paths) == 3:
@@ -352,3 +355,39 @@ def test_a_slow_renewal_is_not_given_up_for_a_late_retry(scene, seconds, renewal
     client, routes = scene.client, scene.fleet.routes
     scene.run(renew())
     assert [path.rpartition("/")[2] for path in scene.paths] == ["keepalive", "quorum", "keepalive"]
+
+
+@pytest.mark.parametrize("lists_one", [False, True])
+def test_after_a_hedge_has_won_renewals_and_watches_leave_the_silent_node(scene, lists_one):
+    if lists_one:
+        scene.client = SimulatedClient(scene.driver, scene.node.http_address)
+    watch = scene.follow()
+    scene.run(_keep_lease(scene.client, leases := [], ttl_seconds=600))
+    background = scene.client._scoped(scene.client._scope.child(is_background=True))
+    scene.client._caller.probes.overloaded_until = float("inf")
+    scene.fleet.routes.work_seconds = lambda node: 0.6
+    scene.node.pause()
+    scene.run(background.renew(leases[0].id, 5.5 if lists_one else 4.5))
+    assert scene.run(background.renew(leases[0].id, 4.5)) < 1
+    assert watch.is_closed
+
+
+@pytest.mark.parametrize("has_response", [False, True])
+def test_a_hedge_counts_if_the_first_attempt_fails_before_its_response(scene, has_response):
+    async def fail_first(url, request, *rest):
+        if is_first := not scene.paths:
+            scene.driver.loop.call_later(3.8, scene.node.crash)
+        try:
+            return await exchange(url, request, *rest)
+        except NoResponse:
+            if is_first and has_response:
+                return Response(url, 504, {})
+            raise
+
+    scene.run(_keep_lease(scene.client, leases := [], ttl_seconds=600))
+    exchange, scene.client._caller._exchange = scene.client._caller._exchange, fail_first
+    scene.fleet.routes.work_seconds = lambda node: 1.3
+    scene.node.pause()
+    scene.paths.clear()
+    scene.run(scene.client._scoped(scene.client._scope.child(is_background=True)).renew(leases[0].id, 4.7))
+    assert [path.rpartition("/")[2] for path in scene.paths].count("keepalive") == 2
