@@ -359,9 +359,10 @@ def test_a_slow_renewal_is_not_given_up_for_a_late_retry(scene, seconds, renewal
 
 @pytest.mark.parametrize("lists_one", [False, True])
 def test_after_a_hedge_has_won_renewals_and_watches_leave_the_silent_node(scene, lists_one):
-    if lists_one:
+    if lists_one:  # Without a watch, which would lead the renewals away, too.
         scene.client = SimulatedClient(scene.driver, scene.node.http_address)
-    watch = scene.follow()
+    else:
+        scene.follow()
     scene.run(_keep_lease(scene.client, leases := [], ttl_seconds=600))
     background = scene.client._scoped(scene.client._scope.child(is_background=True))
     scene.client._caller.probes.overloaded_until = float("inf")
@@ -369,7 +370,7 @@ def test_after_a_hedge_has_won_renewals_and_watches_leave_the_silent_node(scene,
     scene.node.pause()
     scene.run(background.renew(leases[0].id, 5.5 if lists_one else 4.5))
     assert scene.run(background.renew(leases[0].id, 4.5)) < 1
-    assert watch.is_closed
+    assert lists_one or scene.driver.watches[0].is_closed
 
 
 @pytest.mark.parametrize("has_response", [False, True])
