@@ -152,7 +152,10 @@ class Child:
     def _exited(self, status: int) -> None:
         code = os.waitstatus_to_exitcode(status)
         self._code = processes.shell_code(code)
-        if code < 0:
+        if self._remaining_seconds() <= 0:
+            # This process was paused, and its timers have not fired yet. The command may have run without the lock.
+            self.lose()
+        elif code < 0:
             # The command was killed, so it could not end its child processes.
             self.terminate()
         elif self._kill_at_seconds is None:

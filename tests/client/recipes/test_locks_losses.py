@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from unittest.mock import patch
 
 from twisted.internet.defer import CancelledError
@@ -48,6 +49,37 @@ class BlockTests(ClientTestCase):
         self.done(self.block(id, raise_if_lost=True))
         self.done(self.block(lambda lock: self.done(lock.release()), raise_if_lost=True))
         self.fails(ZeroDivisionError, self.block(lambda lock: (lock.lease._release(is_lost=True), 1 / 0), raise_if_lost=True))
+
+
+class PauseTests(ClientTestCase):
+    """After a pause, the program can run before the renewal that would have noticed the loss."""
+
+    def held_lock(self):
+        lock = self.client.lock("jobs", ttl_seconds=9)
+        self.done(lock.acquire())
+        return lock, lock.release
+
+    def won_election(self):
+        election = self.client.elect("jobs", ttl_seconds=9)
+        self.done(election.campaign("me"))
+        return election, election.resign
+
+    def renewed_lease(self):
+        lease = self.done(self.client.lease(9)).start_keepalive()
+        return lease, lease.revoke
+
+    def test_a_holder_that_releases_too_late_is_told_of_the_loss(self):
+        for hold in (self.held_lock, self.won_election, self.renewed_lease):
+            for pause_seconds, expected in ((8, []), (10, ["lost"])):
+                self.setUp()
+                (holder, release), losses = hold(), []
+                holder.on_lost(partial(losses.append, "lost"))
+                self.cluster.clock.rightNow += pause_seconds  # No timer fires.
+                self.done(release())
+                self.assertEqual(expected, losses, hold)
+                self.assertEqual(0, self.cluster.store.leases_count, hold)
+                self.cluster.advance(20)
+                self.assertEqual(expected, losses, hold)
 
 
 class TransactionTests(ClientTestCase):

@@ -137,6 +137,28 @@ def test_a_process_missing_from_the_list_is_waited_for() -> None:
     assert (done.stdout, done.stderr) == (b"0\n", b"")
 
 
+#: The lease runs out while no timer can fire, as in a pause of the process. Prints whether the lock counts as lost.
+PAUSED = """
+import os
+from twisted.internet import reactor
+from twisted.internet.defer import Deferred
+from hraft.cli.locking import locks
+
+remaining_seconds = 600.0
+started = locks.Child(reactor, ("true",), os.environ, 600.0, lambda: remaining_seconds)
+remaining_seconds = -1.0
+ended = Deferred.fromCoroutine(started.ended())
+ended.addCallback(lambda _: print(started.is_lost))
+ended.addBoth(lambda _: reactor.stop())
+reactor.run()
+"""
+
+
+def test_a_command_that_ends_during_a_long_pause_of_hraft_has_lost_the_lock() -> None:
+    done = subprocess.run([sys.executable, "-c", PAUSED], capture_output=True, timeout=PATIENCE_SECONDS, check=False)
+    assert (done.stdout, done.stderr) == (b"True\n", b"")
+
+
 def test_nohup(node: Node, holders: list[Holder]) -> None:
     """Signals that were ignored when `hraft` started are ignored by it and by the command."""
     holder = Holder(node, "sh", "-c", "echo up; kill -HUP $$ $PPID; echo still here; exit 3", under=("nohup",))
