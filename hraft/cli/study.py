@@ -61,8 +61,11 @@ def _typed(prompt: str = "> ") -> Iterator[str]:
     while True:
         try:
             line = input(prompt).strip().encode("utf-8", "replace").decode()  # Some locales give surrogates for wrong bytes.
-        except EOFError:
-            return
+        except (EOFError, KeyboardInterrupt) as error:
+            _say("")  # The prompt of the shell gets a line of its own.
+            if isinstance(error, EOFError):
+                return
+            raise
         except UnicodeDecodeError:
             _say("That line is not text.")
             continue

@@ -129,8 +129,8 @@ class Stage:
         self.stalled.discard(node)
 
     def restart(self, node: str) -> None:
-        """Start a node again from its disk."""
-        self.stalled.discard(node)
+        """Start a node again from its disk. One that runs crashes first."""
+        self.crash(node)
         self._around(node, lambda: self.cluster.restart(node))
 
     def tick(self, node: str, ticks: str = "1") -> None:
@@ -176,6 +176,8 @@ class Stage:
     def add(self, node: str, other: str) -> None:
         """Let the leader add a node, which is down unless `empty` has started it."""
         _check_names([*{*self.cluster.servers, other}])
+        if self.cluster[node].configuration.is_member(other):
+            raise WrongStep(f"{other} is a member already; choose another name")
         self._ask(node, lambda: self.cluster[node].add_learner(other, f"{other}:1"))
         self.cluster.servers.setdefault(other, Server(other, Disk()))
 

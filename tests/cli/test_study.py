@@ -82,6 +82,11 @@ def test_empty_starts_a_node_that_was_added():
     assert "n4 follower of n1" in study("-", typed="timeout n1\nsettle\nadd n1 n4\nempty n4\npass-time 20\n")
 
 
+def test_a_step_that_leaves_the_table_unchanged_says_what_it_did():
+    assert "n1 follower term " in study("-", typed="restart n1\n")
+    assert "line 3: n3 is a member already" in study("-", typed="timeout n1\nsettle\nadd n1 n3\n", code=2)
+
+
 def test_a_restart_ends_the_stall_of_a_disk():
     assert "n1 leader" in study("-", typed="stall n1\nrestart n1\ntimeout n1\nsettle\n")
 
