@@ -1,6 +1,6 @@
 """A *hedge* is a copy of a late renewal, sent while the first attempt stays open. The first success counts.
 
-Near the end of a lease, there is no time to find out whether the attempt is slow or lost, and a wrong guess loses the lease.
+Near the deadline of the attempt, there is no time to find out whether it is slow or lost, and a wrong guess can lose the lease.
 """
 
 from __future__ import annotations

@@ -271,6 +271,7 @@ class Wait:
         own, endpoints = self._own, self._probes.endpoints
         may_stay = self._is_background and not self._request.is_streamed
         # What has lost this attempt may have lost a probe of that time, too. A renewal has no time to find that out.
+        # The price is that the renewals of a client with many leases share fewer probes.
         lost_until = self._sent_at + self._span_seconds / 4 if self._hedge is not None else -inf
         if not own and may_stay and self._probes.has_heard(self._url, self._sent_at):
             # Another call has left a connection that works, while this one may still wait for its handshake.
