@@ -55,7 +55,8 @@ if sys.version_info >= (3, 11):
 
     @asynccontextmanager
     async def _timeout_after_cancellation(task: asyncio.Task[object], seconds: float | None) -> AsyncIterator[Any]:
-        cancellations_count = task.cancelling()
+        # One that has not reached the task yet is no earlier one. These releases of Python have no public name for that.
+        cancellations_count = task.cancelling() - getattr(task, "_must_cancel", False)
         try:
             async with asyncio.timeout(seconds) as timer:
                 yield timer

@@ -103,6 +103,15 @@ if sys.version_info >= (3, 11):  # Python 3.10 has no asyncio.timeout to correct
         monkeypatch.setattr(asyncio_driver, "timeout", asyncio_driver._corrected_timeout)
         assert is_cancelled_again == run(release())
 
+    def test_a_cancellation_that_is_on_its_way_is_no_timeout():
+        async def request():
+            asyncio.current_task().cancel()
+            with pytest.raises(asyncio.CancelledError):
+                async with asyncio_driver._corrected_timeout(None):
+                    await asyncio.Event().wait()
+
+        run(request())
+
 
 @needs_posix
 def test_responses_are_read_into_small_buffers():
