@@ -69,7 +69,7 @@ def _typed(prompt: str = "> ") -> Iterator[str]:
         except UnicodeDecodeError:
             _say("That line is not text.")
             continue
-        if line in ("q", "quit", "exit"):
+        if line.lower() in ("q", "quit", "exit"):
             return
         yield line
 
@@ -90,7 +90,7 @@ def _play(lines: Iterable[tuple[int, str]], is_terminal: bool, is_typed: bool = 
     for number, line in lines:
         if not line:
             continue
-        if line == "quit" or (must_wait and not _goes_on()):
+        if line.lower() == "quit" or (must_wait and not _goes_on()):
             return
         is_step = not line.startswith("#")
         must_wait = is_step and is_terminal and not is_typed

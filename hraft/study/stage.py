@@ -176,7 +176,7 @@ class Stage:
     def add(self, node: str, other: str) -> None:
         """Let the leader add a node, which is down unless `empty` has started it."""
         _check_names([*{*self.cluster.servers, other}])
-        if self.cluster[node].configuration.is_member(other):
+        if self.cluster[node].role is Role.LEADER and self.cluster[node].configuration.is_member(other):
             raise WrongStep(f"{other} is a member already; choose another name")
         self._ask(node, lambda: self.cluster[node].add_learner(other, f"{other}:1"))
         self.cluster.servers.setdefault(other, Server(other, Disk()))

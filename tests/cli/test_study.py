@@ -87,6 +87,14 @@ def test_a_step_that_leaves_the_table_unchanged_says_what_it_did():
     assert "line 3: n3 is a member already" in study("-", typed="timeout n1\nsettle\nadd n1 n3\n", code=2)
 
 
+def test_a_follower_refuses_to_add_a_member_because_it_does_not_lead():
+    assert "not the leader; ask n1" in study("-", typed="timeout n1\nsettle\nadd n2 n3\n")
+
+
+def test_quit_ignores_case_like_the_steps():
+    assert "timeout" not in study("-", typed="Quit\ntimeout n1\n")
+
+
 def test_a_restart_ends_the_stall_of_a_disk():
     assert "n1 leader" in study("-", typed="stall n1\nrestart n1\ntimeout n1\nsettle\n")
 
