@@ -289,7 +289,8 @@ def lock(
 
     After a signal, the command gets SIGTERM, and SIGKILL after 5 s. If the cluster does not respond, it gets SIGTERM when a fifth
     of --ttl is left, and SIGKILL at a tenth. If the lock was broken, or Ctrl-Z has suspended hraft for more than --ttl, the
-    command is killed at once. Child processes are only stopped on Linux, and not if the command ends by itself.
+    command is killed at once. Child processes are only stopped on Linux, and not if the command ends by itself while
+    the lock is held.
 
     A script without `#!` is run by `/bin/sh`. If the command cannot be run, for example without `chmod +x`, `hraft` ends with
     exit code 2 before it takes the lock.

@@ -116,10 +116,15 @@ class Acquisition:
     async def release(self) -> None:
         """End the wait, or give the lock back."""
         self._is_released = True
-        if self.lease is None:
+        if (lease := self.lease) is None:
             self.scope.end(ABANDONED)
-        else:
-            await self.lease.revoke()
+            return
+        # After a pause, the program can get here before the renewal notices the loss. That calls no callback, which might
+        # acquire the lock again, or cancel the code after the release.
+        is_late = self.fence is not None and self.scope.reason is None and lease._is_here and lease.remaining_seconds <= 0
+        await lease.revoke()
+        if is_late:
+            self.scope.log.write("warning", "lost the lock %s before its release: its lease had run out", self._terms.name)
 
     async def confirm(self) -> bool:
         """Return False if the lock was lost. It may have been taken away since the last renewal."""

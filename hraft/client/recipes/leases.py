@@ -212,8 +212,6 @@ class Lease:
         try:
             self._is_revoked = True
             self._revoke_at_close(True)
-            if self._is_renewing and self._scope.reason is None and not self.is_held:
-                self._lose()  # After a pause, the program can get here before the renewal notices the loss.
             self._release()
             # A lease that is lost may still exist, because each new leader starts its time again. Nobody waits for that.
             if self._is_lost or not await self._try_to_revoke(self._client, within_seconds):

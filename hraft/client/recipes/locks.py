@@ -136,6 +136,9 @@ class Lock:
         Before `acquire`, this applies to each later acquisition; after it, to the present one. See `Lease.on_lost`.
 
         If an operator breaks the lock, the holder notices within a third of `ttl_seconds`.
+
+        The callback is for work that still runs. It is not called if `release` comes before the client has noticed the loss, as
+        can happen after a pause of the process. To learn whether the lock has lasted, pass `raise_if_lost` to `client.lock`.
         """
         if (acquisition := self._acquisition) is None or acquisition.lease is None or acquisition.scope.reason is ABANDONED:
             self._callbacks.append(callback)

@@ -68,18 +68,39 @@ class PauseTests(ClientTestCase):
         lease = self.done(self.client.lease(9)).start_keepalive()
         return lease, lease.revoke
 
-    def test_a_holder_that_releases_too_late_is_told_of_the_loss(self):
+    def pause(self, seconds):
+        self.cluster.clock.rightNow += seconds  # No timer fires.
+
+    def test_a_late_release_calls_no_callback(self):
+        """One might acquire the lock again, or cancel the code that follows the release."""
         for hold in (self.held_lock, self.won_election, self.renewed_lease):
-            for pause_seconds, expected in ((8, []), (10, ["lost"])):
-                self.setUp()
-                (holder, release), losses = hold(), []
-                holder.on_lost(partial(losses.append, "lost"))
-                self.cluster.clock.rightNow += pause_seconds  # No timer fires.
-                self.done(release())
-                self.assertEqual(expected, losses, hold)
-                self.assertEqual(0, self.cluster.store.leases_count, hold)
-                self.cluster.advance(20)
-                self.assertEqual(expected, losses, hold)
+            self.setUp()
+            (holder, release), losses = hold(), []
+            holder.on_lost(partial(losses.append, "lost"))
+            self.pause(10)
+            self.done(release())
+            self.cluster.advance(20)
+            self.assertEqual(([], 0), (losses, self.cluster.store.leases_count), hold)
+
+    def test_a_late_release_is_logged(self):
+        for hold in (self.held_lock, self.won_election):
+            with self.assertLogs("hraft", "WARNING") as caught:
+                for seconds in (8, 10):
+                    _, release = hold()
+                    self.pause(seconds)
+                    self.done(release())
+            self.assertEqual(
+                ["lost the lock 'jobs' before its release: its lease had run out"],
+                [record.getMessage() for record in caught.records],
+            )
+
+    def test_a_block_that_ends_too_late_raises_if_that_was_requested(self):
+        async def block(seconds):
+            async with self.client.lock("jobs", ttl_seconds=9, raise_if_lost=True):
+                self.pause(seconds)
+
+        self.done(block(8))
+        self.fails(LockLost, block(10))
 
 
 class TransactionTests(ClientTestCase):
