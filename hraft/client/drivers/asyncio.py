@@ -369,7 +369,8 @@ class _ResponseStream:
         except asyncio.TimeoutError as error:
             raise ResponseLost(f"no data for {timeout_seconds:.3g} s", has_timed_out=True) from error
         except (aiohttp.ClientError, RuntimeError) as error:  # The latter if aiohttp has closed the connection itself.
-            raise ResponseLost(INCOMPLETE) from error
+            # aiohttp raises one global object for all closed responses. Its traceback would grow, and keep each of them.
+            raise ResponseLost(INCOMPLETE) from error.with_traceback(None)
         finally:
             self._reading.discard(self)
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import socket
 import sys
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 
 import aiohttp
@@ -13,7 +15,7 @@ from aiohttp.resolver import DefaultResolver
 
 from hraft import AsyncioClient, Unavailable
 from hraft.client.drivers import asyncio as asyncio_driver
-from hraft.client.drivers.interface import NotSent
+from hraft.client.drivers.interface import NotSent, ResponseLost
 from hraft.client.drivers.tls import TlsFiles
 from tests.support.requirements import needs_posix
 
@@ -136,3 +138,26 @@ def test_responses_are_read_into_small_buffers():
                     return (await response).status
 
     assert (204, [64 * 1024]) == (run(connect()), sizes[:1])
+
+
+def test_a_response_that_is_closed_during_a_read_is_freed():
+    """So a program can close any number of watches. aiohttp raises the same exception object in all these reads."""
+
+    async def close_while_reading():
+        loop, driver = asyncio.get_running_loop(), asyncio_driver.AsyncioDriver(TlsFiles(None, None, None))
+        with socket.create_server(("127.0.0.1", 0)) as server:
+            server.setblocking(False)
+            sending = asyncio.ensure_future(driver.send("GET", f"http://127.0.0.1:{server.getsockname()[1]}/", {}, None, 60))
+            with (await loop.sock_accept(server))[0] as accepted:
+                await loop.sock_recv(accepted, 1000)
+                accepted.send(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
+                response = await sending
+                loop.call_soon(response.close)
+                with pytest.raises(ResponseLost):
+                    await response.read(60)
+        await driver.close()
+        return weakref.ref(response)
+
+    response = run(close_while_reading())
+    gc.collect()
+    assert response() is None
