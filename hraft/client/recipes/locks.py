@@ -7,11 +7,13 @@ compare `fence.revision`, which only increases.
 
 from __future__ import annotations
 
+import getpass
 import os
 import socket
 import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from math import inf
 from types import TracebackType
@@ -30,6 +32,10 @@ from hraft.client.transactions import Comparison, Fence, Operation, Put, Ttl, to
 from hraft.lock_keys import LockHolder
 from hraft.operating_system.files import user_id
 
+# `getuser` would import it during the first `acquire`. Python can ignore the exception of a signal handler in an import.
+with suppress(ImportError):  # Windows has none.
+    import pwd  # noqa: F401
+
 T = TypeVar("T")
 
 
@@ -40,9 +46,7 @@ def this_program(description: str = "", program: str = "", now: Callable[[], flo
         path = os.path.dirname(path)
     name = os.path.basename(path)
     try:
-        from getpass import getuser
-
-        user = getuser()
+        user = getpass.getuser()
     except (KeyError, OSError, ImportError):  # In a container, the user may have no name.
         user = str(user_id())
     is_script = name not in ("", "-", "-c", "-m")

@@ -2,8 +2,11 @@
 
 import asyncio
 import math
+import os
 import socket
 import ssl
+import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -263,3 +266,26 @@ def test_the_thread_of_on_lost_can_acquire_the_lock_again_for_its_block(hraft_no
             assert again.wait(PATIENCE_SECONDS)
             lock.put("b", "1")
         assert lock.holder() is None
+
+
+FIRST_CALLS = """
+import sys
+from hraft import BlockingClient
+
+with BlockingClient() as client:
+    client.mirror("b")  # The first thread of a client needs `logging`.
+    before = set(sys.modules)
+    with client.lock("a") as fence, client.lease(60), client.watch("a") as changes:
+        client.put("a", str(fence.revision))
+        next(changes)
+    with client.once("a", "1"):
+        client.increment("b")
+    client.elect("a").campaign("me")
+    print(sorted(set(sys.modules) - before))
+"""
+
+
+def test_the_first_use_of_a_recipe_imports_nothing(hraft_node):
+    """Python ignores the exception of a signal handler at some points of an import, so a time limit would be lost."""
+    environment = {name: value for name, value in os.environ.items() if name not in ("LOGNAME", "USER", "LNAME")}
+    assert "[]" == subprocess.check_output([sys.executable, "-c", FIRST_CALLS], env=environment, text=True).strip()
