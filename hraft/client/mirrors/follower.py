@@ -427,9 +427,10 @@ class Follower:
     # --- changing the copy -----------------------------------------------------------------------
 
     def _take(self, reading: _Reading) -> None:
-        """Replace the copy, unless it is newer than the reading."""
+        """Replace the copy, unless it is newer than the reading. Raises Closed."""
         abandoned = None
         with self._guard:
+            self._scope.check()  # The response may have arrived just before `close`.
             if reading.serial < self._last_serial:
                 return
             had_read, self._last_serial = self._has_read, reading.serial
