@@ -233,6 +233,7 @@ class Follower:
             except (Unavailable, BadResponse) as error:
                 outage = error
                 with self._guard:
+                    self._scope.check()
                     if self._cached is not None and (problem := self._adopt(self._cached)) is None:
                         self._begin_with(self._cached)
                         self._attempted.set()
@@ -286,6 +287,7 @@ class Follower:
         known_revision, is_current = self._revision, False
         if len(self._content) > _FEW_KEYS_COUNT and self._has_read:
             cluster, revision = await self._locate(deadline)
+            self._scope.check()
             is_current = cluster == self._cluster and known_revision <= revision <= self._revision
         if not is_current:
             self._take(await self._read(deadline, scope=self._scope.child(refused_seconds=CLIENT_REFUSED_SECONDS)))
@@ -462,7 +464,8 @@ class Follower:
     def _apply(self, watch: Watch, change: Change) -> None:
         """Apply the changes of one revision, except for those that the copy already has."""
         with self._guard:
-            if watch is not self._watch or change.revision <= self._revision:
+            # The change may have arrived just before `close`.
+            if watch is not self._watch or change.revision <= self._revision or self._scope.reason is not None:
                 return
             pairs = self._content
             events = []

@@ -8,7 +8,7 @@ from unittest.mock import patch
 import pytest
 from twisted.internet.defer import Deferred
 
-from hraft.client.errors import InvalidSettings, LoginNeeded, Unavailable
+from hraft.client.errors import Closed, InvalidSettings, LoginNeeded, Unavailable
 from hraft.client.mirrors import cache, cache_format
 from hraft.client.mirrors.follower import CACHE_START_SECONDS
 from hraft.client.results import KeyValue
@@ -136,6 +136,17 @@ class StartTests(CacheTestCase):
             self.cluster.advance(30)
             self.assertEqual({"size": size}, texts(mirror))
             mirror.close()
+
+    def test_it_does_not_begin_with_the_file_after_its_close(self):
+        self.kill_all()
+        mirror = self.mirror()
+
+        async def close_and_fail(*arguments, **options):
+            mirror.close()
+            raise Unavailable("no response")
+
+        mirror._read = close_and_fail
+        self.fails(Closed, mirror.__aenter__())
 
     def test_without_a_file_it_waits_for_the_nodes(self):
         self.path.unlink()

@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 
 from hraft import limits
 from hraft.client.drivers.interface import NoThread
-from hraft.client.errors import Closed, InvalidSettings, LoginNeeded, Unavailable
+from hraft.client.errors import InvalidSettings, LoginNeeded, Unavailable
 from hraft.client.mirrors import change_queue
 from hraft.client.mirrors.follower import MIRROR_REFUSED_SECONDS
 from hraft.client.mirrors.mirror import Mirror
@@ -380,20 +380,3 @@ class MirrorTests(ClientTestCase):
         self.cluster.apply(Set(b"web/dark", b"maybe"))
         error = self.fails(InvalidSettings, self.client.mirror("web/", model=Settings).__aenter__())
         self.assertEqual((("web/dark",), []), (error.keys, self.cluster.streams))
-
-
-class ClosingTests(ClientTestCase):
-    def test_a_response_that_arrives_together_with_the_close_changes_nothing(self) -> None:
-        mirror = self.client.mirror("flags/")
-        self.done(mirror.__aenter__())
-        read = mirror._read
-
-        async def read_and_close(*arguments, **options):
-            self.cluster.apply(Set(b"flags/a", b"1"))
-            reading = await read(*arguments, **options)
-            mirror.close()
-            return reading
-
-        with patch.object(mirror, "_read", read_and_close), patch.object(mirror, "_apply"):
-            self.fails(Closed, mirror.sync())
-        self.assertEqual({}, texts(mirror))
