@@ -142,7 +142,8 @@ class Lock:
         If an operator breaks the lock, the holder notices within a third of `ttl_seconds`.
 
         The callback is for work that still runs. It is not called if `release` comes before the client has noticed the loss, as
-        can happen after a pause of the process. To learn whether the lock has lasted, pass `raise_if_lost` to `client.lock`.
+        can happen after a pause of the process. To learn whether the lock has lasted, use a `with` block, and pass
+        `raise_if_lost` to `client.lock`. The end of such a block looks for a loss, and then calls the callback, too.
         """
         if (acquisition := self._acquisition) is None or acquisition.lease is None or acquisition.scope.reason is ABANDONED:
             self._callbacks.append(callback)

@@ -285,7 +285,7 @@ with BlockingClient() as client:
 """
 
 
-def test_the_first_use_of_a_recipe_imports_nothing(hraft_node):
+def test_recipes_import_nothing_once_a_client_has_a_thread(hraft_node):
     """Python ignores the exception of a signal handler at some points of an import, so a time limit would be lost."""
     environment = {name: value for name, value in os.environ.items() if name not in ("LOGNAME", "USER", "LNAME")}
     assert "[]" == subprocess.check_output([sys.executable, "-c", FIRST_CALLS], env=environment, text=True).strip()
