@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import os
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from twisted.application.service import Service
@@ -11,13 +12,16 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from hraft.errors import HraftError, ReadFailed, in_words
+from hraft.errors import HraftError, NotLeader, ReadFailed, in_words
 from hraft.node import NodeService
+from hraft.operating_system.files import disk_space
 from hraft.storage.backup import BackupDirectory
 from hraft.storage.files import LocalFileSystem
 
 #: A scheduled backup that failed is retried after this time, or after its interval if that is shorter.
 BACKUP_RETRY_SECONDS = 60.0
+#: On the disk of the data, backups leave this multiple of the reserve free, so that the log can grow before writes are rejected.
+_RESERVES_COUNT = 2
 
 _log = Logger()
 
@@ -31,6 +35,8 @@ class ScheduledBackups(Service):
 
     `report(problem)` is called with the reason if a backup has failed, or if none was finished for two intervals, and with an
     empty text after the next one.
+
+    On the disk of `data_directory`, a backup fails before the free space comes near `reserve_bytes`.
     """
 
     def __init__(
@@ -42,6 +48,8 @@ class ScheduledBackups(Service):
         run_in_thread: Callable[..., Deferred[Any]],
         kept_count: int = 24,
         report: Callable[[str], object] = lambda problem: None,
+        data_directory: str | None = None,
+        reserve_bytes: int = 0,
     ) -> None:
         self._clock = clock
         self._directory = directory
@@ -51,6 +59,8 @@ class ScheduledBackups(Service):
         self._run_in_thread = run_in_thread
         self._kept_count = kept_count
         self._report = report
+        self._data_directory = data_directory
+        self._kept_free_bytes = _RESERVES_COUNT * reserve_bytes
         self._timer: IDelayedCall | None = None
         #: Fires if no backup is finished for a long time: the disk hangs, or there is no leader.
         self._overdue: IDelayedCall | None = None
@@ -96,14 +106,32 @@ class ScheduledBackups(Service):
         node = self._node()
         if node is None:
             raise ReadFailed("this node has not joined its cluster yet")
-        await node.confirm_read()
+        try:
+            await node.confirm_read()
+        except NotLeader as error:
+            raise ReadFailed("this node has no contact with a leader") from error
         backup = node.backup()
         index = backup.snapshot.index
         if index != self._last_index:
             backups = BackupDirectory(LocalFileSystem(), directory, node.cluster_id, node.node_id, self._kept_count)
-            path = await self._run_in_thread(backups.write, backup.snapshot, backup.parts)
+            path = await self._run_in_thread(backups.write, backup.snapshot, self._while_room_is_left(backup.parts, directory))
             _log.info("{node}: wrote a backup to {path}", node=node.node_id, path=path, index=index)
         return index
+
+    def _while_room_is_left(self, parts: Iterator[bytes], directory: str) -> Iterator[bytes]:
+        """Yield the parts of a backup. Raises HraftError before a part would take the space that the node needs. Blocks."""
+        if not self._kept_free_bytes or self._data_directory is None or not _is_same_disk(directory, self._data_directory):
+            yield from parts
+            return
+        for part in parts:
+            disk = disk_space(directory)
+            # Some file systems report no size.
+            if disk.total_bytes and disk.free_bytes - len(part) < self._kept_free_bytes:
+                raise HraftError(
+                    f"backups on the disk of the data must leave {self._kept_free_bytes >> 20} MiB free for "
+                    "--disk-reserve-mib; delete old backups, or move --backup-dir to another disk"
+                )
+            yield part
 
     def _succeeded(self, index: int) -> None:
         self._last_index, self._last_seconds, self._failure = index, self._clock.seconds(), None
@@ -136,3 +164,7 @@ class ScheduledBackups(Service):
         if self.running:
             seconds = self._interval_seconds if self._failure is None else self._retry_seconds
             self._timer = self._clock.callLater(seconds, self._start_backup, directory)
+
+
+def _is_same_disk(path: str, other_path: str) -> bool:
+    return os.stat(path).st_dev == os.stat(other_path).st_dev

@@ -11,10 +11,11 @@ import pytest
 from twisted.internet.defer import Deferred, fail, maybeDeferred
 from twisted.internet.task import Clock
 
-from hraft.errors import ReadFailed
+from hraft.errors import NotLeader, ReadFailed
 from hraft.kv.commands import Set, encode_command
 from hraft.kv.store import KeyValueStore
 from hraft.node.state_machine import Backup
+from hraft.operating_system.files import DiskSpace
 from hraft.raft.types import Configuration, Snapshot
 from hraft.server.backups import BACKUP_RETRY_SECONDS, ScheduledBackups
 from hraft.storage.backup import BackupDirectory
@@ -109,6 +110,7 @@ def test_first_backup_is_early_and_others_at_intervals(scheduled: Scheduled) -> 
 def test_backups_are_complete(scheduled: Scheduled) -> None:
     """A backup that cannot be read is worse than none."""
     scheduled.hours(2)
+    assert [1, 2] == scheduled.indexes()
     for name in scheduled.names():
         assert name.startswith("c1.host%2F1%3A2.")
         verified(LocalFileSystem(), str(scheduled.directory / name), "c1")
@@ -206,7 +208,7 @@ def test_no_timer_without_backup_dir() -> None:
     service.stopService()
 
 
-@pytest.mark.parametrize("problem", ["no directory", "a hanging disk", "no leader"])
+@pytest.mark.parametrize("problem", ["no directory", "a hanging disk", "no quorum", "no leader"])
 def test_failing_backups_are_reported(scheduled: Scheduled, problem: str) -> None:
     """At once if the disk is the reason. Without a leader, or while the disk hangs, when no backup was finished for long."""
     reports: list[str] = []
@@ -221,14 +223,40 @@ def test_failing_backups_are_reported(scheduled: Scheduled, problem: str) -> Non
         scheduled.run = lambda *_: fail(OSError(5, "input/output error"))
     elif problem == "a hanging disk":
         scheduled.run = lambda *_: unfinished
-    else:
+    elif problem == "no quorum":
         node.problem = ReadFailed("no quorum")
+    else:
+        node.problem = NotLeader(None)
     scheduled.clock.advance(HOUR)
     assert (problem == "no directory") == bool(reports[-1])
     for _ in range(180):
         scheduled.clock.advance(60.0)
     assert reports[-1]
+    assert "the cluster has no leader" not in reports[-1], "the other members show the alarm, and may have a leader"
     scheduled.run, node.problem = maybeDeferred, None
     unfinished.callback("path")
     scheduled.clock.advance(BACKUP_RETRY_SECONDS)
     assert reports[-1] == ""
+
+
+RESERVE_BYTES = 2**20
+
+
+@pytest.mark.parametrize(
+    ("free_bytes", "is_same_disk", "is_written"),
+    [(3 * RESERVE_BYTES, True, True), (2 * RESERVE_BYTES + 10, True, False), (RESERVE_BYTES, False, True)],
+)
+def test_backups_leave_room_on_the_disk_of_the_data(tmp_path, monkeypatch, free_bytes, is_same_disk, is_written):
+    monkeypatch.setattr("hraft.server.backups.disk_space", lambda _: DiskSpace(2**30, free_bytes, True))
+    if not is_same_disk:
+        monkeypatch.setattr("hraft.server.backups._is_same_disk", lambda *_: False)
+    clock, node, reports = Clock(), FakeNode(), []
+    folder = tmp_path / "backups"
+    service = ScheduledBackups(
+        clock, str(folder), HOUR, lambda: node, maybeDeferred, 24, reports.append, str(tmp_path), RESERVE_BYTES
+    )
+    service.startService()
+    node.change()
+    clock.advance(BACKUP_RETRY_SECONDS)
+    assert is_written == bool(os.listdir(folder))
+    assert is_written == ("--disk-reserve-mib" not in reports[-1])
