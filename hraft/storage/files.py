@@ -83,7 +83,13 @@ class LocalFile:
     def __init__(self, path: str, flags: int, counters: DiskCounters | None = None) -> None:
         self.path = path
         self._counters = counters
-        self._descriptor = posix_calls.open(path, flags, 0o600)
+        try:
+            self._descriptor = posix_calls.open(path, flags, 0o600)
+        except OSError as error:
+            # A disk without free inodes fails only here, and still has free space.
+            if counters is not None and is_full(error):
+                counters.failed()
+            raise
 
     def size(self) -> int:
         return os.fstat(self._descriptor).st_size
@@ -376,6 +382,9 @@ class FailStop:
             )
             if last_index := self._last_index():
                 self._reason += f": it must be valid up to entry {last_index}. A copy that ends earlier lacks acknowledged writes"
+            raise StorageFailed(self._reason) from error
+        elif isinstance(error, OSError) and error.errno == errno.EACCES:
+            self._reason = f"{error.filename}: {error.strerror}; give {self._directory} and all its files to the user of the node"
             raise StorageFailed(self._reason) from error
         elif isinstance(error, OSError):
             if is_full(error):

@@ -275,7 +275,10 @@ class Storage:
 
     def _covered_notes(self, log: FoundLog, covered_index: int) -> Iterator[str]:
         for problem in log.covered:
-            yield f"{problem}; ignored, because the snapshot at entry {covered_index} contains all that was lost. Check this disk"
+            yield (
+                f"{problem}; ignored, because the snapshot at entry {covered_index} contains all that was lost. Check this disk, "
+                "unless the directory was copied over an older one, as with rsync without --delete"
+            )
 
     def _damaged_notes(self, snapshots: FoundSnapshots) -> Iterator[str]:
         for name, problem in snapshots.damaged:

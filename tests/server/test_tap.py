@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import os
 import signal
 import time
 from collections.abc import Iterator
@@ -19,10 +20,12 @@ from twisted.plugin import getPlugins
 from twisted.python.runtime import seconds as wall_clock_seconds
 
 from hraft.operating_system import IS_POSIX
+from hraft.operating_system.files import posix_calls
 from hraft.server.service import HraftService
 from hraft.server.tap import Options, makeService
 from hraft.storage.directory import DataDirectory, Identity
 from tests.cli.cli_doubles import run
+from tests.cli.offline_samples import Made
 
 PORTS = (
     *("--haddr", "tcp:11000:interface=127.0.0.1", "--haddr-adv", "127.0.0.1:11000"),
@@ -146,6 +149,33 @@ def test_a_file_that_fails_for_another_reason_is_tried_again(tmp_path: Path) -> 
     with patch("os.open", side_effect=OSError(errno.ENOSPC, "No space left on device")), pytest.raises(SystemExit) as ended:
         process.startService()
     assert 1 == ended.value.code
+
+
+def refusal_without_access(directory: Path, part: str, monkeypatch: pytest.MonkeyPatch) -> object:
+    """Return the exit status of a node that may not open the files with this part in their path. Root may open all files."""
+    for module in {os, posix_calls}:
+
+        def opened(path, *arguments, real_open=module.open, **options):
+            if str(path).startswith(str(directory / part)):
+                raise PermissionError(errno.EACCES, "Permission denied", path)
+            return real_open(path, *arguments, **options)
+
+        monkeypatch.setattr(module, "open", opened)
+    with pytest.raises(SystemExit) as ended:
+        made(MemoryReactorClock(), str(directory)).startService()
+    return ended.value.code
+
+
+@pytest.mark.parametrize("part", ["lock", "node.json", "start.json", "log/0", "snapshots/0"])
+def test_data_of_another_owner_is_refused(tmp_path, monkeypatch, capsys, part):
+    Made(tmp_path, last=3, snapshot_index=2)
+    assert 78 == refusal_without_access(tmp_path, part, monkeypatch)
+    assert "disk failed" not in capsys.readouterr().err
+
+
+def test_an_inaccessible_directory_without_data_is_tried_again(tmp_path, monkeypatch):
+    """A mount point belongs to root until its disk is mounted."""
+    assert 1 == refusal_without_access(tmp_path, "lock", monkeypatch)
 
 
 def test_node_keeps_the_id_of_its_directory(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -122,3 +122,12 @@ class LocalTests(TestCase):
 def test_an_error_without_a_file_name_names_the_directory():
     with pytest.raises(StorageFailed, match=r"data/node0: .*Input/output error"), FailStop("data/node0"):
         raise OSError(errno.EIO, "Input/output error")
+
+
+@pytest.mark.parametrize(("number", "errors_count"), [(errno.ENOSPC, 1), (errno.EMFILE, 0)])
+def test_a_file_that_finds_no_free_inode_is_a_disk_error(tmp_path: Path, number: int, errors_count: int) -> None:
+    """The disk has free space then, so only this count shows `hraft doctor` and the alerts that snapshots fail."""
+    counters = DiskCounters(lambda: 0.0)
+    with patch.object(posix_calls, "open", side_effect=OSError(number, "no")), pytest.raises(OSError, match="no"):
+        LocalFileSystem(counters).create(str(tmp_path / "snapshot"))
+    assert errors_count == counters.errors_count

@@ -177,6 +177,13 @@ class ClusterTests(TestCase):
         alarm = {"kind": "state_differs", "members": ["n3"], "detail": "at 7", "advice": "replace it", "hashes": {"n3": "a"}}
         self.assertEqual([(Level.PROBLEM, "alarm", "n3")], self.found(*(look(name, alarms=[alarm]) for name in NAMES)))
 
+    def test_a_member_with_a_full_disk_is_behind_for_that_reason(self) -> None:
+        alarms = [{"kind": "disk_full", "members": ["n3"], "detail": "d", "advice": "a"}]
+        for behind in ({"age_ms": 60_000}, {"applied_index": -5000}):
+            findings = findings_of_cluster([look("n1"), look("n2"), look("n3", alarms=alarms, **behind)])
+            [advice] = [each.advice for each in findings if each.level is Level.WARNING]
+            self.assertIn("errors.md#disk_full", advice)
+
     def test_a_member_that_takes_no_part_does_not_count_for_the_quorum(self) -> None:
         for kind in ("state_differs", "data_lost"):
             alarms = [{"kind": kind, "members": ["n3"], "detail": "d", "advice": "a"}]
@@ -300,13 +307,23 @@ def test_a_directory_that_others_may_read(directory: Path) -> None:
     assert [(Level.WARNING, "rights", "")] == found_in(directory)
 
 
-def rights_of(directory: Path, monkeypatch: pytest.MonkeyPatch, *, owner_id: int, node_id: int, user_id: int) -> Finding:
+def rights_of(
+    directory: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    *,
+    owner_id: int,
+    node_id: int,
+    user_id: int,
+    file_of_root: Path | None = None,
+) -> Finding:
     """Return the finding about rights, with other user ids. Only root could really change the owners."""
     real_stat = os.stat
 
     def stat_with_owner(path, **options):
         fields = list(real_stat(path, **options))
         fields[stat.ST_UID] = owner_id if path == str(directory) else node_id
+        if file_of_root is not None and str(path) == str(file_of_root):
+            fields[stat.ST_UID] = 0
         return os.stat_result(fields)
 
     with monkeypatch.context() as patch:
@@ -340,6 +357,27 @@ def test_the_advice_for_a_volume_changes_only_files_of_the_node(directory: Path,
 def test_a_volume_that_all_users_may_write_gets_a_warning(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     os.chmod(directory, 0o777)
     assert Level.WARNING == rights_of(directory, monkeypatch, owner_id=0, node_id=10001, user_id=10001).level
+
+
+@needs_posix
+def test_the_owner_of_a_directory_is_named(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """After `hraft recover` by root, a node that runs as another user cannot start."""
+    finding = rights_of(directory, monkeypatch, owner_id=0, node_id=0, user_id=0)
+    assert "only root can access it, so a node of another user cannot" == finding.seen
+
+
+@needs_posix
+def test_a_file_of_another_owner_is_a_problem(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    segment = next((directory / "log").glob("*.jsonl"))
+    finding = rights_of(directory, monkeypatch, owner_id=10001, node_id=10001, user_id=0, file_of_root=segment)
+    assert (Level.PROBLEM, f"chown -R 10001 {directory}") == (finding.level, finding.advice)
+    assert str(segment) in finding.seen
+
+
+def test_the_name_of_a_directory_does_not_make_it_used(tmp_path: Path) -> None:
+    folder = tmp_path / "not in use"
+    folder.mkdir(0o700)
+    assert [(Level.PROBLEM, "contents", "")] == found_in(folder)
 
 
 def test_volatile_file_systems(directory: Path) -> None:

@@ -17,6 +17,7 @@ from hraft.net.tls import renewal_advice
 
 #: A follower that has not heard from its leader for this time serves old data.
 AGE_MS: Final = 5_000
+_ADVICE_FOR_FULL_DISK: Final = "its disk is full, so it may be unable to store new entries: docs/errors.md#disk_full"
 
 
 def findings_of_cluster(looks: Sequence[Look]) -> list[Finding]:
@@ -122,8 +123,14 @@ def _apart(there: Sequence[Look]) -> set[str]:
     return {member for alarm in told for member in alarm["members"]}
 
 
+def _with_full_disks(there: Sequence[Look]) -> set[str]:
+    alarms = [alarm for look in there for alarm in look.status.get("alarms") or ()]
+    return {member for alarm in alarms if alarm["kind"] == "disk_full" for member in alarm["members"]}
+
+
 def _progress(there: Sequence[Look]) -> Iterator[Finding]:
     apart = _apart(there)  # Their alarms have better advice.
+    full = _with_full_disks(there)
     there = [look for look in there if look.name not in apart]
     furthest_index = max((look.status["commit_index"] for look in there), default=0)
     for look in there:
@@ -132,6 +139,8 @@ def _progress(there: Sequence[Look]) -> Iterator[Finding]:
         if max(behind_count, unapplied_count) > READY_LAG_ENTRIES_COUNT:
             seen = f"{behind_count} committed entries are missing, and {unapplied_count} more are not applied"
             advice = "it catches up if its disk and network are fast enough: docs/errors.md#hraftmemberlags"
+            if look.name in full:
+                advice = _ADVICE_FOR_FULL_DISK
             yield Finding(Level.WARNING, "lag", look.name, seen=seen, advice=advice)
         elif status["age_ms"] is None or status["age_ms"] > AGE_MS:
             age = "of unknown age" if status["age_ms"] is None else f"{status['age_ms'] / 1000:.0f} s old"
@@ -139,6 +148,8 @@ def _progress(there: Sequence[Look]) -> Iterator[Finding]:
                 "it has no contact with the leader: check that it can reach the Raft addresses of the other members, and "
                 "they its own"
             )
+            if look.name in full:
+                advice = _ADVICE_FOR_FULL_DISK
             yield Finding(Level.WARNING, "age", look.name, seen=f"its data is {age}", advice=advice)
         else:
             yield Finding(

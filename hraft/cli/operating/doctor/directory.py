@@ -6,6 +6,7 @@ import os
 import stat
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from glob import escape, glob
 from typing import Final
 
 from hraft.cli.backup.data_directory import Contents, held, read_contents, verdicts_of
@@ -54,13 +55,29 @@ def _rights(path: str) -> Iterator[Finding]:
     if user_id() not in (0, node_user_id):
         advice = "run this command as the user of the node"
         yield Finding(Level.WARNING, "rights", path, seen="it belongs to another user", advice=advice)
+    elif node_user_id != 0 and (foreign := _file_of_another_user(path, node_user_id)):
+        seen = f"{foreign} belongs to another user than the node, which cannot open it"
+        yield Finding(Level.PROBLEM, "rights", path, seen=seen, advice=f"chown -R {node_user_id} {path}")
     elif found.st_uid != node_user_id:
         yield _rights_of_volume(path, mode)
     elif mode & 0o077:
         seen = f"other users can access it (mode {mode:04o}), and it contains all keys and values"
         yield Finding(Level.WARNING, "rights", path, seen=seen, advice=f"chmod 700 {path}")
+    elif node_user_id == 0:
+        yield Finding(Level.OK, "rights", path, seen="only root can access it, so a node of another user cannot")
     else:
         yield Finding(Level.OK, "rights", path, seen="only its owner can access it")
+
+
+def _file_of_another_user(path: str, node_user_id: int) -> str | None:
+    """Return a file or folder of the node that only another user can write to, or None."""
+    for pattern in ("*.json", "log", "log/*.json*", "snapshots", "snapshots/*.jsonl"):
+        for file in glob(f"{escape(path)}/{pattern}"):
+            with suppress(FileNotFoundError):  # A running node deletes files.
+                found = os.stat(file)
+                if found.st_uid != node_user_id and not found.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
+                    return file
+    return None
 
 
 def _rights_of_volume(path: str, mode: int) -> Finding:
@@ -131,7 +148,7 @@ def _contents(path: str, wall: Callable[[], float]) -> Iterator[Finding]:
         with held(path):
             contents = read_contents(path)
     except DirectoryUnusable as error:
-        if "in use" in str(error):
+        if isinstance(error.__cause__, BlockingIOError):
             yield Finding(Level.OK, "lock", path, seen="in use by a running node, so its contents were not checked")
             return
         yield Finding(

@@ -63,7 +63,8 @@ def _disk(look: Look) -> Iterator[Finding]:
     errors_count = look.metrics.get("hraft_disk_errors_total", 0)
     if errors_count:
         seen = f"{errors_count:.0f} disk errors since the node was started"
-        yield Finding(Level.WARNING, "disk", look.name, seen=seen, advice="see docs/errors.md#hraftdiskerrors")
+        advice = "look for failed snapshots in its log, and check the free inodes with `df -i`: docs/errors.md#hraftdiskerrors"
+        yield Finding(Level.WARNING, "disk", look.name, seen=seen, advice=advice)
 
 
 def _quota(look: Look) -> Iterator[Finding]:
