@@ -40,7 +40,7 @@ from hraft.client.errors import (
     Unavailable,
 )
 from hraft.client.results import ClusterView
-from hraft.client.routing.caller import Caller
+from hraft.client.routing.caller import FULL_NODE_CODES, Caller
 from hraft.client.routing.urls import parse_endpoint
 from hraft.errors import BadUserFile, HraftError, printable
 
@@ -106,6 +106,7 @@ Runner: TypeAlias = "Callable[[Session, Credentials | None, Body], Any]"
 #: Advice for errors whose reason is often the command line.
 CHECK_ENDPOINTS = "check --endpoints or HRAFT_ENDPOINTS, and whether the nodes are running"
 _CHECK_CERTIFICATES = "check --cacert, --cert and --key"
+_MAKE_ROOM = "try again later, or give the nodes room for more clients: docs/operating.md#many-programs"
 _PASS_CREDENTIALS = "pass --user or --token-file"
 
 
@@ -197,6 +198,8 @@ class Session:
         detail = " ".join((errors.in_words(error) if isinstance(error, OSError) else str(error)).split())
         if advice:
             detail += f"; {advice}"
+        elif isinstance(error, Unavailable) and isinstance(error.__cause__, Refused) and error.__cause__.code in FULL_NODE_CODES:
+            detail += f"; {_MAKE_ROOM}"
         elif isinstance(error, (Unavailable, BadResponse)):
             detail += f"; {_CHECK_CERTIFICATES if 'certificate' in detail else CHECK_ENDPOINTS}"
         elif isinstance(error, LoginNeeded) and self.credentials is None:

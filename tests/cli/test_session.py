@@ -6,6 +6,9 @@ import json
 from types import SimpleNamespace
 from unittest import TestCase
 
+import pytest
+from twisted.internet.defer import Deferred, succeed
+
 from hraft.client.errors import (
     BadResponse,
     Compacted,
@@ -19,6 +22,8 @@ from hraft.client.errors import (
     Unavailable,
 )
 from tests.cli.cli_doubles import DoubleClient, run
+from tests.client.client_cases import client_on
+from tests.support.fake_cluster import FakeCluster, Response
 
 
 class ExitCodeTests(TestCase):
@@ -72,4 +77,13 @@ class ExitCodeTests(TestCase):
             self.assertEqual('{"then":[{"put":{"key":"é","value":"1"}}]}', request.body.decode())
 
 
-#: What a leader alone says: how far each is, itself among them.
+@pytest.mark.parametrize(("code", "advice"), [("too_many_connections", "#many-programs"), ("read_failed", "are running")])
+def test_a_full_node_is_not_taken_for_one_that_is_down(code: str, advice: str) -> None:
+    cluster = FakeCluster()
+    cluster.faults.extend([lambda received: succeed(Response(503, {"code": code, "outcome": "not done"}))] * 1000)
+    failures = []
+    Deferred.fromCoroutine(client_on(cluster, deadline_seconds=5).get("a")).addErrback(failures.append)
+    cluster.advance(6, 0.05)
+    result, _ = run(DoubleClient(get=failures[0].value), "get", "a")
+    assert 3 == result.exit_code
+    assert result.stderr.endswith(f"{advice}\n")

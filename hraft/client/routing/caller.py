@@ -47,7 +47,7 @@ CLIENT_ANSWER_BYTES = 64 * 1024 * 1024
 _UNCHECKED_LOGINS = ("logins_busy", "too_many_logins")
 _HEADER = "X-Hraft-Cluster"
 #: The errors of a node that has no room for another client.
-_FULL = ("too_many_connections", "too_many_watchers")
+FULL_NODE_CODES = ("too_many_connections", "too_many_watchers")
 #: A member that the leader has heard from within this time still runs at its address.
 _CONTACT_SECONDS = 2.0
 #: A client with several endpoints keeps its connections while all fail for up to this time, which is enough for an election.
@@ -310,6 +310,8 @@ class _Call:
         #: The addresses whose last response was not from the API.
         self._strangers: set[str] = set()
         self._last_error = "nothing was tried"
+        #: The refusal of a node that had no room for another client in the last round.
+        self._refusal_of_full_node: ClientError | None = None
         if caller.waiting_since is None:
             caller.waiting_since, caller.waiting_until = self._started_at, deadline
 
@@ -324,6 +326,7 @@ class _Call:
         ways = Round(caller.endpoints, request.is_write, request.is_redirected and caller.endpoints.note_write())
         while True:
             has_failing_node, retry_after, full_error = False, None, ""
+            full_refusal = None
             while (way := ways.next()) is not None:
                 verdict, response = await self._attempt(ways, way)
                 if verdict is Verdict.FINAL and response is not None:
@@ -343,8 +346,10 @@ class _Call:
                 has_redirected = way.may_redirect and response is not None and response.status in (307, 421)
                 self._attempt_failed(way.url, verdict, has_redirected)
                 has_failing_node |= response is not None and response.status != 429
-                if response is not None and problem_document(response).get("code") in _FULL:
+                if response is not None and problem_document(response).get("code") in FULL_NODE_CODES:
                     retry_after, full_error = response.headers.get("retry-after", ""), self._last_error
+                    full_refusal = error_from(response)
+            self._refusal_of_full_node = full_refusal
             if full_error:  # It says more than the error of a node that is down.
                 self._last_error = caller.last_error = full_error
             await self._pause(has_failing_node, retry_after)
@@ -601,7 +606,10 @@ class _Call:
         call = f"{self._request.method} {self._request.path}"
         if self._has_unknown_outcome:
             return OutcomeUnknown(f"the outcome of {call} is unknown; last error: {self._last_error}")
-        return Unavailable(f"no response to {call} in time; last error: {self._last_error}")
+        error = Unavailable(f"no response to {call} in time; last error: {self._last_error}")
+        if self._refusal_of_full_node is not None:
+            error.__cause__ = self._refusal_of_full_node
+        return error
 
 
 def _refuses_login(response: Response) -> bool:
