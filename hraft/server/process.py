@@ -135,6 +135,7 @@ class LogFile(io.TextIOBase):
 
     Twisted writes its log in the reactor thread. A write that blocks there would stop Raft, and one that fails could keep a node
     with a failed disk running (O7). Lines that exceed LOG_BACKLOG_LINES_COUNT or cannot be written are dropped and counted.
+    A file that was deleted is created again.
     """
 
     def __init__(self, file: Any) -> None:
@@ -188,9 +189,17 @@ class LogFile(io.TextIOBase):
                 if self._jobs.empty() or len(lines) >= _LOG_WRITE_BYTES:
                     break
             if count:
+                if self._is_deleted():
+                    self._reopen()
                 self._write_lines(bytes(lines), count)
             if callable(job):
                 job()
+
+    def _is_deleted(self) -> bool:
+        try:
+            return self._path is not None and os.fstat(self._descriptor).st_nlink == 0
+        except OSError:
+            return False
 
     def _write_lines(self, lines: bytes, count: int = 1) -> None:
         try:

@@ -135,6 +135,16 @@ def test_old_file_is_kept_if_reopening_fails(tmp_path: Path) -> None:
     assert re.fullmatch("hraft: cannot reopen .*logs/log'\nafter\n", (tmp_path / "moved" / "log").read_text())
 
 
+@needs_posix
+def test_a_deleted_file_is_created_again(tmp_path: Path) -> None:
+    with open(tmp_path / "log", "a") as file:
+        log = LogFile(file)
+        (tmp_path / "log").unlink()
+        log.write("after\n")
+        assert log.finish(PATIENCE_SECONDS)
+    assert "after\n" == (tmp_path / "log").read_text()
+
+
 def test_twisted_writes_text_to_the_log(pipe: Pipe) -> None:
     """Twisted's log would write bytes to what it does not know."""
     assert isinstance(pipe.log, io.TextIOBase)
