@@ -21,7 +21,7 @@ from hraft.cli.session import Session, is_without_leader, offline, pass_session
 from hraft.client.client import Client
 from hraft.client.errors import Unavailable
 from hraft.errors import BadAddress
-from hraft.net.addresses import parse_advertised
+from hraft.net.addresses import is_loopback, parse_address, parse_advertised
 from hraft.raft.types import Snapshot
 from hraft.storage.backup import BackupFile
 from hraft.storage.files import LocalFileSystem
@@ -130,8 +130,16 @@ def restore(session: Session, file: str, directory: str, node_id: str | None, ra
         "users": made.users_count,
     }
     if made.users_count:
-        warning = "the backup has {} users, and some may have been removed since: check `hraft users list`, or use --no-users"
-        complain(f"hraft: {warning.format(made.users_count)}")
+        complain(
+            f"hraft: the backup has {made.users_count} users, with their tokens, passwords and permissions of that time: "
+            "take away again all access that was taken away since (`hraft users list`), or use --no-users"
+        )
+    old_addresses = made.snapshot.configuration.members.values()
+    if node_id is None and _is_local(raddr) and not all(map(_is_local, old_addresses)):
+        complain(
+            f"hraft: the node keeps the name {raddr} for good, although the old members were on other machines; "
+            "for a node with --advertise HOST, restore into an empty directory again, with --raddr HOST:12000"
+        )
     if session.printing.is_json:
         session.printing.document(told)
         return
@@ -139,6 +147,13 @@ def restore(session: Session, file: str, directory: str, node_id: str | None, ra
         f"{directory}: created cluster {made.cluster_id} with node {node_id or raddr}, {made.keys_count} keys at revision "
         f"{made.revision}, from a backup of cluster {made.backup_cluster_id}"
     )
+
+
+def _is_local(raft_address: str) -> bool:
+    try:
+        return is_loopback(parse_address(raft_address))
+    except BadAddress:
+        return False
 
 
 @click.command()

@@ -164,6 +164,22 @@ def test_a_restore_from_stdin(tmp_path: Path) -> None:
     assert ["new"] == os.listdir(tmp_path)
 
 
+@pytest.mark.parametrize(
+    ("old_address", "options", "is_warned"),
+    [
+        ("n0.example:12000", (), True),
+        ("n0.example:12000", ("--raddr", "n0.example:12000"), False),
+        ("n0.example:12000", ("--id", "n0"), False),
+        ("localhost:12001", (), False),
+    ],
+)
+def test_a_restore_warns_before_a_node_of_a_real_cluster_is_named_localhost(tmp_path, old_address, options, is_warned):
+    snapshot = Snapshot(17, 4, Configuration(voters={old_address: old_address}))
+    data = b"".join(encode(snapshot, "c1", KeyValueStore().snapshot()))
+    result, _ = run(None, "restore", "-", str(tmp_path / "new"), *options, stdin=data)
+    assert (0, is_warned) == (result.exit_code, "--raddr" in result.stderr)
+
+
 def test_a_restore_from_stdin_needs_no_room_beside_the_directory(tmp_path: Path) -> None:
     """In a container, only the volume is writable. A missing parent stands for that here, because root may write anywhere."""
     result, _ = run(None, "restore", "-", str(tmp_path / "volume" / "new"), stdin=WHOLE)

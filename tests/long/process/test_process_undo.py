@@ -23,7 +23,7 @@ SETTINGS = {b"web/size": b"20", b"web/db/host": b"db.example", b"web/logo": b"\x
 
 def steps() -> list[str]:
     section = (ROOT / "docs" / "recovery.md").read_text("utf-8").partition("## Undoing a wrong change")[2].partition("\n## ")[0]
-    return re.findall(r"^    ((?:grep|hraft) .*)", section, re.MULTILINE)
+    return re.findall(r"^    ((?:zgrep|hraft) .*)", section, re.MULTILINE)
 
 
 @needs_program("bash")

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import gzip
+import re
 import signal
 import stat
+import subprocess
 from pathlib import Path
 
+from tests.support.pages import first_block
 from tests.support.processes import ProcessCluster, wait_until
+from tests.support.requirements import needs_program
 
 
 def test_the_access_log_is_private(cluster: ProcessCluster, tmp_path: Path) -> None:
@@ -27,3 +32,20 @@ def test_a_follower_logs_the_key_of_a_lock_of_etcd(cluster, tmp_path):
     follower = cluster.start(2, "--access-log", str(path))[1]
     assert follower.ask("POST", "/v3/lock/lock", b'{"name": "am9i"}').status == 200
     wait_until(lambda: " revision=1 put=job/" in path.read_text(), "the line of the lock")
+
+
+@needs_program("zgrep", "gzip")
+def test_the_search_of_the_manual_finds_only_changes_and_reads_rotated_logs(cluster, tmp_path):
+    path = tmp_path / "node0.access.log"
+    [node] = cluster.start(1, "--access-log", str(path))
+    for key in ("other", "web/a", "web/b"):
+        node.ask("PUT", f"/v1/kv/{key}", b"1")
+    node.ask("GET", "/v1/kv?prefix=web/&revision=1")
+    node.ask("DELETE", "/v1/kv/web/a")
+    wait_until(lambda: "DELETE" in path.read_text(), "the last line")
+    older, _, newer = path.read_text().partition("put=web/a")
+    node.kill()
+    (tmp_path / "node0.access.log.2.gz").write_bytes(gzip.compress(f"{older}put=web/a\n".encode()))
+    path.write_text(newer)
+    found = subprocess.check_output(first_block("recovery.md", "Find the change"), shell=True, cwd=tmp_path, text=True)
+    assert ["2", "3", "4"] == sorted(re.findall(r"revision=(\d+)", found))
