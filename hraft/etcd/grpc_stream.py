@@ -72,8 +72,9 @@ def _request_of(stream: Http2Stream, message: bytes = b"") -> Request:
     headers = stream.headers
     token = headers.get(b"token") or headers.get(b"authorization")
     path = headers.get(b":path", b"")
+    credentials = () if token is None else ((b"authorization", token),)
     # Without a host: it is checked against foreign web pages, which cannot use gRPC.
-    return Request(b"POST", path, b"", message, () if token is None else ((b"authorization", token),), b"", stream.peer)
+    return Request(b"POST", path, b"", message, credentials, b"", stream.peer, "", "", stream.sender)
 
 
 class GrpcStream:

@@ -80,6 +80,8 @@ class WatchStream(LastingStream):
                 self._send(watch.view.message(canceled=True))
         elif request.progress_request is not None:
             await self._report_progress(message)
+        if not self._watches:  # Without a watch, the guard does not end this stream when its user is removed.
+            self._stream.forget_user()
         self._requests_count += 1
         if self._requests_count % TURN_REQUESTS_COUNT == 0:
             await deferLater(self.hub.clock, 0)

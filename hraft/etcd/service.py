@@ -104,6 +104,7 @@ from hraft.node.health import (
 )
 from hraft.peers.interface import MemberChange
 from hraft.web.bodies import STEP_BYTES, STEP_RECORDS_COUNT
+from hraft.web.guard import logged_in
 from hraft.web.permissions import ADMIN, ALL_KEYS, BEFORE_LOGIN, READER, WRITER, Keys, OfLease, Permission
 from hraft.web.plans import LINEARIZABLE, LOCAL, Call, Plan, Read, check_caught_up, until_applied
 from hraft.web.routing import Endpoint
@@ -413,7 +414,7 @@ class EtcdService:
 
         async def ask(node: NodeService) -> AuthenticateResponse:
             try:
-                await maybeDeferred(logins.user_of, token.encode(), request.peer)
+                logged_in(await maybeDeferred(logins.user_of, token.encode(), request.peer), request)
             except errors.LoginNeeded as error:
                 raise EtcdError(INVALID, "etcdserver: authentication failed, invalid user ID or password") from error
             return AuthenticateResponse(self.header(), token)

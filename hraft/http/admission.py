@@ -5,8 +5,8 @@ handshake that has waited for 7 s. Renewals through gRPC wait among the other re
 renewal has reached it.
 
 A full node answers newcomers with 503 `too_many_connections` and `Retry-After`, and says so in its log once a minute. A
-connection that has used keys keeps its place until it has been idle for 10 s, and one that has renewed a lease for 30 s. Other
-idle connections give way to newcomers.
+connection on which a user has used keys keeps its place until it has been idle for 10 s, and one that has renewed a lease for
+30 s. Other idle connections give way to newcomers.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ KEPT_SECONDS = {NEW: HTTP_GRACE_SECONDS, ASKED: 0.0, SERVED: 10.0, HOLDING: limi
 
 
 def standing_after(path: bytes, status: int, is_renewal: bool) -> Standing:
-    """Return what a response earns a client of HTTP/1."""
+    """Return what a response earns a user on HTTP/1."""
     if is_renewal and status == 200:
         return HOLDING
     is_served = (status < 400 or status in (404, 409, 412)) and path.startswith((b"/v1/", b"/v3/", b"/key"))

@@ -37,6 +37,7 @@ from hraft.http.admission import (
     GUEST_SECONDS,
     HOLDING,
     HTTP_GRACE_SECONDS,
+    KEPT_SECONDS,
     NEW,
     RENEWAL,
     SERVED,
@@ -45,7 +46,7 @@ from hraft.http.admission import (
 )
 from hraft.http.http2 import PREFACE, Application, Http2Connection
 from hraft.http.memory import UNCOUNTED_BYTES, MemoryBudget
-from hraft.http.messages import CLOSE, CLUSTER, Request, Response, address_of, chunk, encode_response
+from hraft.http.messages import CLOSE, CLUSTER, Request, Response, Sender, address_of, chunk, encode_response
 from hraft.http.problems import Problem, stopping, too_slow
 from hraft.http.request_parser import RequestParser
 from hraft.http.resource import ApiResource
@@ -95,6 +96,7 @@ class Site(Protocol):
     renewals: Renewals
     memory: MemoryBudget
     common: ServerHeaders
+    has_logins: bool
 
     def admits_guest(self, data: bytes) -> bool: ...
 
@@ -160,7 +162,10 @@ class HttpConnection(protocol.Protocol):
         self._refusal = refusal
         self._is_guest = is_guest
         self._standing = NEW
+        #: When the connection was made, or a user was last answered on it.
+        self._user_seen_seconds = self._clock.seconds()
         self._requests = RequestParser()
+        self._sender = self._requests.sender = Sender(False)
         self.serve(site.api, site.common)
         self._state = IDLE
         #: When the node began to wait for the client, in the states IDLE and RECEIVING.
@@ -204,6 +209,7 @@ class HttpConnection(protocol.Protocol):
         """Let this API answer from the next request on."""
         self._api = api
         self._common = common
+        self._sender.is_user = not self._site.has_logins
         self._requests.check_cluster(api.cluster)
 
     # --- connection lifecycle --------------------------------------------------------------------
@@ -491,10 +497,15 @@ class HttpConnection(protocol.Protocol):
         request, self._waiting = self._current_request, None
         if request is None:  # The client has disconnected.
             return
-        is_renewal = self._scheduler is self._site.renewals
-        if self._standing < (HOLDING if is_renewal else SERVED) and not self._is_half_closed:
-            self._standing = max(self._standing, standing_after(request.path, response.status, is_renewal))
         now = self._clock.seconds()
+        if self._sender.is_user:
+            self._sender.is_user = not self._site.has_logins  # The next request needs its own mark.
+            self._user_seen_seconds = now
+            is_renewal = self._scheduler is self._site.renewals
+            if self._standing < (HOLDING if is_renewal else SERVED) and not self._is_half_closed:
+                self._standing = max(self._standing, standing_after(request.path, response.status, is_renewal))
+        elif self._standing is NEW or now - self._user_seen_seconds >= KEPT_SECONDS[self._standing]:
+            self._standing = ASKED  # A user that was removed must not keep the place by requests without a login.
         common = self._common
         lines = common.lines if now < common.valid_until_seconds else common.renewed(now)
         is_without_body = request.method == b"HEAD"

@@ -33,10 +33,10 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from hraft import limits
-from hraft.http.admission import ASKED, GRPC_OF_GUESTS, GUEST_SECONDS, HOLDING, NEW, SERVED, Standing
+from hraft.http.admission import ASKED, GRPC_OF_GUESTS, GUEST_SECONDS, HOLDING, KEPT_SECONDS, NEW, SERVED, Standing
 from hraft.http.h2_state import H2State
 from hraft.http.memory import UNCOUNTED_BYTES, MemoryBudget
-from hraft.http.messages import address_of
+from hraft.http.messages import Sender, address_of
 from hraft.http.problems import NOT_DONE, Problem, retry_later, too_slow
 from hraft.http.turns import Scheduler
 from hraft.net.sockets import enable_options, lose_after, send
@@ -114,6 +114,7 @@ class Site(Protocol):
     clock: IReactorTime
     scheduler: Scheduler
     memory: MemoryBudget
+    has_logins: bool
 
     def opened(self, connection: Any, is_guest: bool = False) -> None: ...
 
@@ -137,6 +138,8 @@ class Http2Stream:
         self.headers = dict(headers)
         #: The client's address.
         self.peer = peer
+        #: For the requests that the receiver makes of this stream.
+        self.sender = Sender(not connection.has_logins)
         self.opened_seconds = now
         #: What it has taken of SHARED_STREAMS_COUNT.
         self.shares_count = 0
@@ -176,6 +179,10 @@ class Http2Stream:
         if trailers is not None:
             self.unread, self.taken_bytes = bytearray(), 0
         self._connection.wants_to_send(self)
+
+    def forget_user(self) -> None:
+        """Remove the mark of the guard, so that a stream with many requests needs a new one."""
+        self.sender.is_user = not self._connection.has_logins
 
     def set_reading(self, is_reading: bool) -> None:
         """Let the client send as much as it can, or only what its window still allows."""
@@ -220,6 +227,9 @@ class Http2Connection(protocol.Protocol):
         #: When the connection was made, or has last sent data or ended a stream.
         self._idle_since_seconds = 0.0
         self._standing = NEW
+        self.has_logins = site.has_logins
+        #: When the connection was made, or was last used by a user.
+        self._user_seen_seconds = self._clock.seconds()
         #: Checks the streams, or ends a closing connection.
         self._timer: IDelayedCall | None = None
         #: New requests are refused, and the connection closes after the last response.
@@ -261,7 +271,7 @@ class Http2Connection(protocol.Protocol):
         self._site.opened(self, self._is_guest)
         if self._is_guest:
             self._visit = self._clock.callLater(GUEST_SECONDS, self._dismiss_guest)
-        self._note_use(NEW)
+        self._note_use(NEW, is_user=False)
         self._h2.initiate_connection()
         self._h2.increment_flow_control_window(CONNECTION_WINDOW_BYTES)
         self._plan_send()
@@ -304,10 +314,17 @@ class Http2Connection(protocol.Protocol):
         is_busy = any(stream.receiver is not None and stream.receiver.is_busy for stream in self._streams.values())
         return None if is_busy or self._is_closing or self._is_guest else (self._standing, self._idle_since_seconds)
 
-    def _note_use(self, standing: Standing) -> None:
-        if not self._is_closing:
-            self._standing, self._idle_since_seconds = max(self._standing, standing), self._clock.seconds()
-            self._site.waits_for(self, self._standing)
+    def _note_use(self, standing: Standing, is_user: bool) -> None:
+        """Raise the standing. Without a user, it ends at ASKED, and a higher one expires as if the connection were idle."""
+        if self._is_closing:
+            return
+        now = self._idle_since_seconds = self._clock.seconds()
+        if is_user:
+            self._user_seen_seconds = now
+            self._standing = max(self._standing, standing)
+        elif self._standing is NEW or now - self._user_seen_seconds >= KEPT_SECONDS[self._standing]:
+            self._standing = min(standing, ASKED)
+        self._site.waits_for(self, self._standing)
 
     def serve(self, api: Any, common: Any) -> None:
         """Do nothing: only a node with its API has such connections."""
@@ -447,8 +464,8 @@ class Http2Connection(protocol.Protocol):
         if self._is_finishing or (self._is_guest and not GRPC_OF_GUESTS.match(dict(headers).get(b":path", b""))):
             self._reset(number, ErrorCodes.REFUSED_STREAM)
             return
-        self._note_use(ASKED)
         stream = self._streams[number] = Http2Stream(self, number, headers, self._peer, self._clock.seconds())
+        self._note_use(ASKED, stream.sender.is_user)
         if len(self._streams) > OWN_STREAMS_COUNT:
             stream.shares_count = 1 + sum(32 + len(name) + len(value) for name, value in headers) // STREAM_BYTES
             self._memory.shared_streams_count += stream.shares_count
@@ -520,16 +537,19 @@ class Http2Connection(protocol.Protocol):
         for _ in range(PORTIONS_COUNT):
             if not self._ready or self._is_full:
                 break
-            sent_bytes = 0
+            sent_bytes, is_for_user = 0, False
             while self._ready and sent_bytes < PORTION_BYTES:
                 stream = next(iter(self._ready))
                 del self._ready[stream]
-                sent_bytes += self._send_portion(stream)
+                portion_bytes = self._send_portion(stream)
+                sent_bytes += portion_bytes
+                if portion_bytes and stream.sender.is_user:
+                    is_for_user = True
                 self._count(stream)
             if sent_bytes:
                 self._has_progressed = True
                 # Errors have no data. A stream that stays open after a response may be one for renewals.
-                self._note_use(HOLDING if self._streams else SERVED)
+                self._note_use(HOLDING if self._streams else SERVED, is_for_user)
             send(self.transport, self._h2.data_to_send())
         if self._ready and not self._is_full and self._later is None:
             self._later = self._scheduler.later(self._parse)
@@ -595,7 +615,7 @@ class Http2Connection(protocol.Protocol):
         size_bytes, stream.unacknowledged_bytes = stream.unacknowledged_bytes, 0
         if size_bytes:
             self._h2.acknowledge_received_data(size_bytes, stream.number)
-        self._note_use(ASKED)
+        self._note_use(ASKED, stream.sender.is_user)
         stream.close()
         self._count(stream)
         self._close_if_finished()

@@ -32,12 +32,25 @@ def address_of(peer: object) -> str:
     return str(getattr(peer, "host", None) or "")
 
 
+class Sender:
+    """Says whether a request comes from a user. The connection reads the mark, and only the guard of the application sets it.
+
+    On a node without logins, every sender is a user from the beginning.
+    """
+
+    __slots__ = ("is_user",)
+
+    def __init__(self, is_user: bool) -> None:
+        self.is_user = is_user
+
+
 class Request(msgspec.Struct, frozen=True, gc=False):
     """A request as handlers see it. `path` and `query` are percent-encoded, without the question mark between them.
 
     `headers` has the received headers that are in MEANINGFUL; those with the same name are in order. `host` is the Host header,
     `peer` the client's address, and `user` the name of the user, which the guard sets if authentication is on. For an
     endpoint that may wait, it also sets `secret_hash`, which is one of the user's hashes until the password or token is revoked.
+    `sender` is None if the request has not come directly from a connection of `hraft.http.site`.
     """
 
     method: bytes
@@ -49,6 +62,7 @@ class Request(msgspec.Struct, frozen=True, gc=False):
     peer: str = ""
     user: str = ""
     secret_hash: str = ""
+    sender: Sender | None = None
 
     def header(self, name: bytes) -> bytes | None:
         """Return the value of a header in MEANINGFUL, or None. Repeated headers are joined by commas (RFC 9110, Section 5.3)."""

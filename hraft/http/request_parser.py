@@ -8,7 +8,7 @@ from typing import Final
 import msgspec
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
-from hraft.http.messages import CLUSTER, MEANINGFUL, Request
+from hraft.http.messages import CLUSTER, MEANINGFUL, Request, Sender
 from hraft.http.problems import NOT_DONE, Problem, check_body_size, wrong_cluster
 
 #: Limits of the request line and the headers together, and of the number of headers.
@@ -68,6 +68,7 @@ class RequestParser:
         self._cluster = b""
         #: The client's address; copied into each request.
         self.peer = ""
+        self.sender: Sender | None = None
         #: Received data that was not parsed yet. The connection appends to it.
         self.unread = bytearray()
         #: Whether the connection ends with the request that `next` has returned, and whether that was HTTP/1.0.
@@ -113,7 +114,8 @@ class RequestParser:
         self.is_http_1_0 = minor_version == b"0"
         self.is_last = headers.is_last or self.is_http_1_0
         self._line = self.headers = None
-        return Request(method, path or b"/", query, body, headers.meaningful, host or headers.host or b"", self.peer)
+        host = host or headers.host or b""
+        return Request(method, path or b"/", query, body, headers.meaningful, host, self.peer, "", "", self.sender)
 
     def head(self) -> Request:
         """Return what is known of the next request, without its body. The method is empty if it is not HTTP at all."""
@@ -124,7 +126,8 @@ class RequestParser:
         method, host, path, query, _ = self._line
         headers = self.headers or _Headers()
         path, query = path[:HEAD_BYTES], query[:HEAD_BYTES]
-        return Request(method, path or b"/", query, b"", headers.meaningful, host or headers.host or b"", self.peer)
+        host = host or headers.host or b""
+        return Request(method, path or b"/", query, b"", headers.meaningful, host, self.peer, sender=self.sender)
 
     @property
     def body_bytes(self) -> int:

@@ -48,6 +48,8 @@ class HttpSite(ServerFactory):
 
     def __init__(self, api: Answering, clock: IReactorTime, connections_count: int = limits.HTTP_CONNECTIONS_COUNT) -> None:
         self.connections_limit = connections_count
+        #: Whether a client is a user only if the guard has marked its request: see `hraft.http.messages.Sender`.
+        self.has_logins = True
         self._connections: dict[Connection, None] = {}
         self._idle: IdleConnections[Connection] = IdleConnections()
         self.waits_for = self._idle.add

@@ -99,5 +99,6 @@ def node_api(
         ]
     streaming = watches, snapshots, dashboard
     api = Api(node, parts, site.scheduler, guard, counters, streaming, observers, site.memory)
+    site.has_logins = guard is not None and guard.logins is not None
     api.http2 = http2(api, watches.hub)
     return api
