@@ -81,14 +81,6 @@ class _Rejected(HraftError):
     """etcd has responded with an error."""
 
 
-class _EtcdTlsFiles(TlsFiles):
-    """Certificate files without the defaults from HRAFT_CACERT, HRAFT_CERT and HRAFT_KEY, which are for the other cluster."""
-
-    def __init__(self, cacert: str | None, cert: str | None, key: str | None) -> None:
-        self.cacert, self.cert, self.key = cacert, cert, cert and (key or cert)
-        self._loaded = None
-
-
 def url_of(address: str, has_certificates: bool, has_password: bool) -> str:
     """Return the URL of etcd. As in etcdctl, certificates select TLS for an address without a scheme.
 
@@ -123,7 +115,10 @@ def _is_loopback(host: str) -> bool:
 
 def driver_for(url: str, cacert: str | None, cert: str | None, key: str | None) -> BlockingDriver:
     """Return a driver, which uses no proxy and follows no redirect. Raises CertificateUnusable."""
-    return BlockingDriver(_EtcdTlsFiles(cacert, cert, key) if url.startswith("https:") else _EtcdTlsFiles(None, None, None))
+    if not url.startswith("https:"):
+        cacert = cert = None
+    # The certificate file may contain its key. HRAFT_CACERT, HRAFT_CERT and HRAFT_KEY are for the other cluster.
+    return BlockingDriver(TlsFiles(cacert, cert, cert and (key or cert), environment={}))
 
 
 class Etcd:

@@ -9,6 +9,8 @@ import os
 import signal
 import subprocess
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from tests.support.etcdctl import ETCD, command, etcdctl, needs_etcd
@@ -67,14 +69,29 @@ def test_the_leader_is_killed(cluster: ProcessCluster) -> None:
             process.wait()
 
 
-def test_moving_from_etcd(cluster: ProcessCluster, tmp_path: Path) -> None:
-    """One command copies all keys and leases from a running etcd."""
-    client, peer = (f"http://127.0.0.1:{port}" for port in free_ports(2))
-    words = ["--data-dir", str(tmp_path / "etcd"), "--listen-client-urls", client, "--advertise-client-urls", client]
+@contextmanager
+def running_etcd(folder: Path, url: str, *options: str) -> Iterator[None]:
+    peer = f"http://127.0.0.1:{free_ports(1)[0]}"
+    words = ["--data-dir", str(folder / "etcd"), "--listen-client-urls", url, "--advertise-client-urls", url, *options]
     words += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", f"default={peer}"]
-    with (tmp_path / "etcd.log").open("wb") as file:
+    with (folder / "etcd.log").open("wb") as file:
         etcd = subprocess.Popen([str(ETCD), *words], stdout=file, stderr=file)
     try:
+        yield
+    finally:
+        etcd.kill()
+        etcd.wait()
+
+
+def hraft(cluster: ProcessCluster, *words: str, **variables: str) -> subprocess.CompletedProcess[str]:
+    line, environment = [sys.executable, "-m", "hraft", *words], {**cluster.environment, **variables}
+    return subprocess.run(line, capture_output=True, text=True, timeout=120, env=environment, cwd=cluster.folder)
+
+
+def test_moving_from_etcd(cluster: ProcessCluster, tmp_path: Path) -> None:
+    """One command copies all keys and leases from a running etcd."""
+    client = f"http://127.0.0.1:{free_ports(1)[0]}"
+    with running_etcd(tmp_path, client):
         for value in "321":
             assert etcdctl(client, "put", "z", value) == "OK\n"
         etcdctl(client, "lease", "grant", "600")
@@ -82,12 +99,29 @@ def test_moving_from_etcd(cluster: ProcessCluster, tmp_path: Path) -> None:
         etcdctl(client, "put", "b", "2", f"--lease={lease}")
         cluster.start(2)
         [node] = cluster.followers()
-        copy = [sys.executable, "-m", "hraft", "-e", f"http://{node.http_address}", "import-etcd", client]
-        done = subprocess.run(copy, capture_output=True, text=True, timeout=120, env=cluster.environment)
+        done = hraft(cluster, "-e", f"http://{node.http_address}", "import-etcd", client)
         assert (0, "copied 2 keys and 2 leases\n") == (done.returncode, done.stdout), done.stderr
         assert etcdctl(node.http_address, "get", "", "--prefix", "--sort-by=CREATE") == "z\n1\nb\n2\n"
         assert '"CreateRevision" : 7' in etcdctl(node.http_address, "get", "z", "-w", "fields")  # etcd is at revision 5.
         assert "found 2 leases" in etcdctl(node.http_address, "lease", "list")
-    finally:
-        etcd.kill()
-        etcd.wait()
+
+
+def test_moving_from_an_etcd_with_tls(cluster: ProcessCluster, tmp_path: Path) -> None:
+    for words in ("ca certs", "node certs etcd --host 127.0.0.1", "client certs ops"):
+        assert hraft(cluster, "certs", *words.split()).returncode == 0
+    ca, cert, key = (str(cluster.folder / "certs" / name) for name in ("ca.pem", "ops.pem", "ops-key.pem"))
+    own = cluster.folder / "certs" / "etcd"
+    client = f"https://127.0.0.1:{free_ports(1)[0]}"
+    options = (f"--cert-file={own}.pem", f"--key-file={own}-key.pem", f"--trusted-ca-file={ca}", "--client-cert-auth")
+    with running_etcd(tmp_path, client, *options):
+        for name in "ab":
+            etcdctl(client, f"--cacert={ca}", f"--cert={cert}", f"--key={key}", "--dial-timeout=60s", "put", name, "1")
+        [node] = cluster.start(1)
+        copy = ("-e", f"http://{node.http_address}", "import-etcd", client)
+
+        untrusted = hraft(cluster, *copy)
+        assert (5, True) == (untrusted.returncode, "unknown authority" in untrusted.stderr), untrusted.stderr
+
+        done = hraft(cluster, *copy, ETCDCTL_CACERT=ca, ETCDCTL_CERT=cert, ETCDCTL_KEY=key)
+        assert (0, "copied 2 keys and 0 leases\n") == (done.returncode, done.stdout), done.stderr
+        assert node.get("a") == "1"
