@@ -23,7 +23,6 @@ class _Exit:
 
     def __get__(self, manager: object, kind: type | None = None) -> Callable[..., None]:
         if manager is None:
-            _latest.exit = kind
             return self._method
         bound = partial(self._method, manager)
         _latest.exit = ref(bound)
@@ -38,10 +37,10 @@ def owning_block(method: F) -> F:
 def block_of(manager: object) -> object:
     """Return an object that lives as long as the block that is being entered. Never keep it in a variable: tracebacks keep those.
 
-    An ExitStack looks `__exit__` up in the class, and keeps the context manager. A program that calls `__enter__` itself may keep
-    nothing, so its block never ends by itself.
+    Only a `with` statement has such an object. After an ExitStack or the program has called `__enter__`, the block goes on
+    without any reference, so the result is the class, which lives for ever.
     """
     found: Any = vars(_latest).pop("exit", None)
-    if isinstance(found, ref) and found() and cast(Any, found()).args[0] is manager:
+    if found and found() and found().args[0] is manager:
         return found()
-    return manager if found is type(manager) else type(manager)
+    return type(manager)

@@ -1,6 +1,7 @@
 """What the shared code expects of each of the four drivers, and what callbacks may do with each."""
 
 import asyncio
+import gc
 import math
 import os
 import socket
@@ -11,6 +12,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from operator import methodcaller
 
 import pytest
 import pytest_twisted
@@ -20,7 +22,7 @@ from hraft import AsyncioClient, BlockingClient, Closed, LockLost, TwistedClient
 from hraft.client.drivers.blocking import run
 from hraft.client.drivers.interface import OWN_CONNECTION, NotSent, ResponseLost
 from tests.support import certificates
-from tests.support.processes import PATIENCE_SECONDS, wait_until
+from tests.support.processes import PATIENCE_SECONDS
 
 
 async def waking_only_schedules(client):
@@ -242,17 +244,36 @@ def test_a_holder_is_told_although_the_program_has_cancelled_all_tasks(hraft_nod
     in_asyncio(main())
 
 
-def test_only_a_lock_that_was_entered_needs_an_owner(hraft_node, may_block):
+def _enter_in_a_function(manager):
+    ExitStack().enter_context(manager)
+
+
+def _keep_after_a_check(manager):
+    with ExitStack() as stack:
+        stack.enter_context(manager)
+        stack.pop_all()
+
+
+@pytest.mark.parametrize("enter", [_enter_in_a_function, _keep_after_a_check, methodcaller("__enter__")])
+def test_a_block_that_was_never_left_goes_on_without_a_reference(hraft_node, may_block, enter):
+    """Python promises that a collected ExitStack calls nothing."""
+    with BlockingClient() as client:
+        managers = [client.lock("lock", ttl_seconds=3600), client.once("job", "1"), client.lease(3600)]
+        lease = managers[2]._wrapped
+        for manager in managers:
+            enter(manager)
+        scopes = [managers[0]._wrapped._acquisition.scope, managers[1]._wrapped._lock._acquisition.scope, lease._scope]
+        del manager, managers
+        gc.collect()
+        assert [scope.reason for scope in scopes] == [None] * 3
+        assert client.lock("lock").holder()
+
+
+def test_an_acquired_lock_needs_no_reference(hraft_node, may_block):
     with BlockingClient() as client:
         client.lock("acquired", ttl_seconds=3600).acquire()
-        client.lock("by hand", ttl_seconds=3600).__enter__()
-        stack = ExitStack()
-        stack.enter_context(client.lock("entered", ttl_seconds=3600))
-        assert client.lock("entered").holder()
-        del stack
-        wait_until(lambda: not client.lock("entered").holder(), "the lock is released")
+        gc.collect()
         assert client.lock("acquired").holder()
-        assert client.lock("by hand").holder()
 
 
 def test_the_thread_of_on_lost_can_acquire_the_lock_again_for_its_block(hraft_node, may_block):
