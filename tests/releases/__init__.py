@@ -40,6 +40,7 @@ RELEASES = {
     "0.2.0": Release("2eed63978d82", 1),
     "0.3.0": Release("15fa11ece959", 2),
     "0.4.0": Release("1968a8578c9a", 2),
+    "0.5.0": Release("0848d135650c", 2),
 }
 
 
