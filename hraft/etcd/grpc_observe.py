@@ -36,8 +36,11 @@ class ObserveStream(LastingStream):
     def begin(self, name: bytes) -> None:
         """Send the leaders of this election."""
         self._send(b"")
-        self._observation = Observation(self._server.service, name, lambda response: framed(encode(response)), self._failed)
-        self._observation.begin(self, self._server.hub if self.needs_leader else None)
+        server = self._server
+        self._observation = Observation(
+            server.service, server.hub, name, lambda response: framed(encode(response)), self._failed, shares_outlet=True
+        )
+        self._observation.begin(self, self.needs_leader)
         if self._stream.is_over:  # There was no memory for the first message.
             self._observation.remove()
 

@@ -154,13 +154,22 @@ def before_observing(service: EtcdService, message: LeaderRequest) -> Plan[int]:
 class Observation:
     """Sends the leaders of an election to one stream, which calls `has_room` and `remove` as it would at a hub.
 
-    `encoded` returns a message, and `last` that with which the stream ends after an error.
+    `encoded` returns a message, and `last` that with which the stream ends after an error. The observation counts as a watch of
+    `hub`; with `shares_outlet`, as one in a stream of gRPC.
     """
 
     def __init__(
-        self, service: EtcdService, name: bytes, encoded: Callable[[LeaderResponse], bytes], last: Callable[[EtcdError], bytes]
+        self,
+        service: EtcdService,
+        hub: Hub,
+        name: bytes,
+        encoded: Callable[[LeaderResponse], bytes],
+        last: Callable[[EtcdError], bytes],
+        shares_outlet: bool,
     ) -> None:
         self._service = service
+        self._hub = hub
+        self._counted_in = hub.other_watches[shares_outlet]
         self._name = name
         self._encoded = encoded
         self._last = last
@@ -168,8 +177,8 @@ class Observation:
         self._room: Deferred[None] | None = None
         self._timer: IDelayedCall | None = None
 
-    def begin(self, stream: Stream, hub: Hub | None) -> Observation:
-        """Send the present leader, if there is one, and all later ones. With a `hub`, end when it is leaderless."""
+    def begin(self, stream: Stream, needs_leader: bool) -> Observation:
+        """Send the present leader, if there is one, and all later ones. With `needs_leader`, end when the node has none."""
 
         async def send(revision: int, key: bytes, record: Record) -> None:
             if stream.is_full:
@@ -184,15 +193,16 @@ class Observation:
                     _log.failure("an election could not be observed", failure)
                 self._end(stream, error or EtcdError(INTERNAL, "etcdserver: internal error; see the log of this node"))
 
-        if hub is not None:
-            self._timer = self._service.clock.callLater(WATCH_LOOK_SECONDS, self._check_leader, stream, hub)
+        self._counted_in.add(self)
+        if needs_leader:
+            self._timer = self._service.clock.callLater(WATCH_LOOK_SECONDS, self._check_leader, stream)
         self._task = self._service.queues.observe(self._name, send)
         self._task.addErrback(ended)
         return self
 
-    def _check_leader(self, stream: Stream, hub: Hub) -> None:
-        self._timer = self._service.clock.callLater(WATCH_LOOK_SECONDS, self._check_leader, stream, hub)
-        if hub.is_leaderless:
+    def _check_leader(self, stream: Stream) -> None:
+        self._timer = self._service.clock.callLater(WATCH_LOOK_SECONDS, self._check_leader, stream)
+        if self._hub.is_leaderless:
             self._end(stream, EtcdError(UNAVAILABLE, NO_LEADER))
 
     def _end(self, stream: Stream, error: EtcdError) -> None:
@@ -208,6 +218,7 @@ class Observation:
             room.callback(None)
 
     def remove(self, _: object = None) -> None:
+        self._counted_in.discard(self)
         timer, self._timer = self._timer, None
         if timer is not None:
             timer.cancel()

@@ -39,10 +39,10 @@ from hraft.http.admission import (
     HTTP_GRACE_SECONDS,
     KEPT_SECONDS,
     NEW,
-    RENEWAL,
     SERVED,
+    UNKNOWN,
+    Admission,
     Standing,
-    standing_after,
 )
 from hraft.http.http2 import PREFACE, Application, Http2Connection
 from hraft.http.memory import UNCOUNTED_BYTES, MemoryBudget
@@ -96,7 +96,7 @@ class Site(Protocol):
     renewals: Renewals
     memory: MemoryBudget
     common: ServerHeaders
-    has_logins: bool
+    admission: Admission
 
     def admits_guest(self, data: bytes) -> bool: ...
 
@@ -209,7 +209,8 @@ class HttpConnection(protocol.Protocol):
         """Let this API answer from the next request on."""
         self._api = api
         self._common = common
-        self._sender.is_user = not self._site.has_logins
+        self._admission = self._site.admission
+        self._sender.is_user = not self._admission.has_logins
         self._requests.check_cluster(api.cluster)
 
     # --- connection lifecycle --------------------------------------------------------------------
@@ -299,6 +300,7 @@ class HttpConnection(protocol.Protocol):
         is read and discarded for REFUSED_LINGER_SECONDS.
         """
         if self._state is CLOSING:
+            self._site.refused(self)
             return
         request, response = self._requests.head(), problem.refusal()
         if self._current_request is not None:
@@ -310,13 +312,6 @@ class HttpConnection(protocol.Protocol):
             self._end(encode_response(response, lines, request.method == b"HEAD"))
         self._site.refused(self)
         self._start_timer(REFUSED_LINGER_SECONDS, self._close)
-
-    def cut(self) -> None:
-        """Close, but send the remaining data first if the client is still reading."""
-        if self._is_full:
-            self.abort()
-        else:
-            self._close()
 
     def abort(self) -> None:
         """Close at once and discard unsent data."""
@@ -349,11 +344,22 @@ class HttpConnection(protocol.Protocol):
     def turn(self) -> tuple[Standing, float] | None:
         """Return the standing of the client, and since when the node waits for the client.
 
-        None while the client waits for the node, or the connection is closing. A client that may be gone does not count as
+        None while a user waits for the node, or its connection is closing. A client that may be gone does not count as
         waiting, or those that have given up would fill a node without a leader.
         """
+        if self._is_guest:
+            return None
         is_waiting = self._state in (IDLE, RECEIVING) or (self._is_half_closed and self._state is ANSWERING)
-        return (self._standing, self._waiting_since_seconds) if is_waiting and not self._is_guest else None
+        if is_waiting:
+            return self._standing, self._waiting_since_seconds
+        if self._standing >= SERVED or self.is_busy_for_user or not self._admission.has_logins:
+            return None
+        return UNKNOWN, self._user_seen_seconds
+
+    @property
+    def is_busy_for_user(self) -> bool:
+        """Whether a request of a user is being answered. No response without a known end is public."""
+        return self._state is STREAMING or (self._current_request is not None and self._sender.is_user)
 
     # --- requests and responses ------------------------------------------------------------------
 
@@ -372,7 +378,7 @@ class HttpConnection(protocol.Protocol):
                     return
                 self._refusal, self._is_last = None, True
         if self._state is IDLE:
-            self._scheduler = self._site.renewals if RENEWAL.match(data) else self._site.scheduler
+            self._scheduler = self._site.renewals if self._admission.renewals.match(data) else self._site.scheduler
         if not self._has_asked and self._requests.unread[:4] == PREFACE and self._api.http2 is not None:
             self._continue_with(Http2Connection(self._site, self._api.http2, self._is_guest), bytes(self._requests.unread))
         elif self._current_request is not None or self._later is not None:
@@ -499,11 +505,11 @@ class HttpConnection(protocol.Protocol):
             return
         now = self._clock.seconds()
         if self._sender.is_user:
-            self._sender.is_user = not self._site.has_logins  # The next request needs its own mark.
+            self._sender.is_user = not self._admission.has_logins  # The next request needs its own mark.
             self._user_seen_seconds = now
             is_renewal = self._scheduler is self._site.renewals
             if self._standing < (HOLDING if is_renewal else SERVED) and not self._is_half_closed:
-                self._standing = max(self._standing, standing_after(request.path, response.status, is_renewal))
+                self._standing = max(self._standing, self._admission.standing_after(request.path, response.status, is_renewal))
         elif self._standing is NEW or now - self._user_seen_seconds >= KEPT_SECONDS[self._standing]:
             self._standing = ASKED  # A user that was removed must not keep the place by requests without a login.
         common = self._common

@@ -33,7 +33,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from hraft import limits
-from hraft.http.admission import ASKED, GRPC_OF_GUESTS, GUEST_SECONDS, HOLDING, KEPT_SECONDS, NEW, SERVED, Standing
+from hraft.http.admission import ASKED, GUEST_SECONDS, HOLDING, KEPT_SECONDS, NEW, SERVED, UNKNOWN, Admission, Standing
 from hraft.http.h2_state import H2State
 from hraft.http.memory import UNCOUNTED_BYTES, MemoryBudget
 from hraft.http.messages import Sender, address_of
@@ -114,7 +114,7 @@ class Site(Protocol):
     clock: IReactorTime
     scheduler: Scheduler
     memory: MemoryBudget
-    has_logins: bool
+    admission: Admission
 
     def opened(self, connection: Any, is_guest: bool = False) -> None: ...
 
@@ -180,6 +180,11 @@ class Http2Stream:
             self.unread, self.taken_bytes = bytearray(), 0
         self._connection.wants_to_send(self)
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether the node is doing something for this stream."""
+        return self.receiver is not None and self.receiver.is_busy
+
     def forget_user(self) -> None:
         """Remove the mark of the guard, so that a stream with many requests needs a new one."""
         self.sender.is_user = not self._connection.has_logins
@@ -227,7 +232,7 @@ class Http2Connection(protocol.Protocol):
         #: When the connection was made, or has last sent data or ended a stream.
         self._idle_since_seconds = 0.0
         self._standing = NEW
-        self.has_logins = site.has_logins
+        self.has_logins = site.admission.has_logins
         #: When the connection was made, or was last used by a user.
         self._user_seen_seconds = self._clock.seconds()
         #: Checks the streams, or ends a closing connection.
@@ -310,9 +315,19 @@ class Http2Connection(protocol.Protocol):
 
     @property
     def turn(self) -> tuple[Standing, float] | None:
-        """As that of `HttpConnection`: None while the node works for the client."""
-        is_busy = any(stream.receiver is not None and stream.receiver.is_busy for stream in self._streams.values())
-        return None if is_busy or self._is_closing or self._is_guest else (self._standing, self._idle_since_seconds)
+        """As that of `HttpConnection`: None while the node works for a user."""
+        if self._is_guest:
+            return None
+        if not (self._is_closing or any(stream.is_busy for stream in self._streams.values())):
+            return self._standing, self._idle_since_seconds
+        if self._standing >= SERVED or self.is_busy_for_user or not self.has_logins:
+            return None
+        return UNKNOWN, self._user_seen_seconds
+
+    @property
+    def is_busy_for_user(self) -> bool:
+        """Whether a call of a user is being answered."""
+        return any(stream.sender.is_user and stream.is_busy for stream in self._streams.values())
 
     def _note_use(self, standing: Standing, is_user: bool) -> None:
         """Raise the standing. Without a user, it ends at ASKED, and a higher one expires as if the connection were idle."""
@@ -344,11 +359,10 @@ class Http2Connection(protocol.Protocol):
 
     def refuse(self, problem: Problem) -> None:
         """Close an idle connection to make room for another client; no timeout does. This one connects again when it needs to."""
-        if not self._is_closing:
-            self._site.refused(self)
-            self._close(ErrorCodes.NO_ERROR)
+        self._site.refused(self)
+        self._close(ErrorCodes.NO_ERROR)
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """Close at once."""
         self.transport.abortConnection()
 
@@ -461,7 +475,8 @@ class Http2Connection(protocol.Protocol):
 
     def _open(self, number: int, headers: Any) -> None:
         # After this refusal, gRPC repeats any call by itself, at another node if it has one.
-        if self._is_finishing or (self._is_guest and not GRPC_OF_GUESTS.match(dict(headers).get(b":path", b""))):
+        guest_paths = self._site.admission.guest_paths
+        if self._is_finishing or (self._is_guest and not guest_paths.match(dict(headers).get(b":path", b""))):
             self._reset(number, ErrorCodes.REFUSED_STREAM)
             return
         stream = self._streams[number] = Http2Stream(self, number, headers, self._peer, self._clock.seconds())

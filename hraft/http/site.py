@@ -16,11 +16,11 @@ from zope.interface import implementer
 from hraft import limits
 from hraft.http.admission import (
     GRPC_GUESTS_COUNT,
+    GUEST_GRACE_SECONDS,
     GUESTS_COUNT,
     HTTP_GRACE_SECONDS,
-    MONITORING,
     NEW,
-    RENEWAL,
+    Admission,
     IdleConnections,
     Standing,
 )
@@ -29,6 +29,7 @@ from hraft.http.http2 import PREFACE, Http2Connection
 from hraft.http.memory import MemoryBudget
 from hraft.http.problems import NOT_DONE, Problem, retry_later, stopping
 from hraft.http.turns import Renewals, Scheduler
+from hraft.net.sockets import ACCEPTED_CONNECTIONS_COUNT
 
 _WARNING_INTERVAL_SECONDS = 60.0
 
@@ -39,23 +40,32 @@ _log = Logger()
 class HttpSite(ServerFactory):
     """Serves at most `connections_count` clients at a time. When it is full, a new client replaces an idle one.
 
-    If there is none, the new client is a *guest*: it is refused unless its one request is a renewal, or from the monitoring.
+    If there is none, the new client is a *guest*: it is refused unless its one request matches the patterns of `admission`.
     The first bytes of gRPC do not show a renewal, so some of these guests stay for a moment.
     `api` answers all requests until `serve` is called.
     """
 
     noisy = False
 
-    def __init__(self, api: Answering, clock: IReactorTime, connections_count: int = limits.HTTP_CONNECTIONS_COUNT) -> None:
+    def __init__(
+        self,
+        api: Answering,
+        clock: IReactorTime,
+        connections_count: int = limits.HTTP_CONNECTIONS_COUNT,
+        admission: Admission | None = None,
+    ) -> None:
         self.connections_limit = connections_count
-        #: Whether a client is a user only if the guard has marked its request: see `hraft.http.messages.Sender`.
-        self.has_logins = True
+        #: The application replaces it when its routes change.
+        self.admission = admission or Admission()
         self._connections: dict[Connection, None] = {}
         self._idle: IdleConnections[Connection] = IdleConnections()
         self.waits_for = self._idle.add
-        self._guests: dict[Connection, None] = {}
+        #: When each guest has arrived, oldest first.
+        self._guests: dict[Connection, float] = {}
         #: Refused connections that are about to be closed, oldest first.
         self._refused: dict[Connection, None] = {}
+        #: Refused connections that were aborted. Their sockets stay open until the next turn of the reactor.
+        self._aborted: set[Connection] = set()
         #: Number of refused connections since the start.
         self.refused_count = 0
         self._drained: list[Deferred[None]] | None = None
@@ -114,11 +124,16 @@ class HttpSite(ServerFactory):
     # --- connections -----------------------------------------------------------------------------
 
     def buildProtocol(self, addr: IAddress | None) -> Any:
+        sockets_count = len(self._connections) + len(self._guests) + len(self._refused) + len(self._aborted)
+        if self._aborted and sockets_count >= self.connections_limit + limits.HTTP_REFUSED_COUNT + ACCEPTED_CONNECTIONS_COUNT:
+            # Several ports have accepted a burst in this turn. There is no file left even for a refusal.
+            self.refused_count += 1
+            return None
         if self.is_stopping:
             return HttpConnection(self, stopping())
         if len(self._connections) >= self.connections_limit and not self._make_room():
             self._warn_of_limit()
-            return HttpConnection(self, _too_many(self.connections_limit), is_guest=len(self._guests) < GUESTS_COUNT)
+            return HttpConnection(self, _too_many(self.connections_limit), is_guest=self._make_room_for_guest())
         return HttpConnection(self)
 
     @property
@@ -145,7 +160,7 @@ class HttpSite(ServerFactory):
         """Return whether a guest is served, from its first bytes."""
         if data.startswith(PREFACE) and self.api.http2 is not None:
             return sum(isinstance(guest, Http2Connection) for guest in self._guests) < GRPC_GUESTS_COUNT
-        return bool(RENEWAL.match(data) or MONITORING.match(data))
+        return bool(self.admission.guests.match(data))
 
     def _warn_of_limit(self) -> None:
         if (now := self.clock.seconds()) - self._warned_at >= _WARNING_INTERVAL_SECONDS:
@@ -158,10 +173,25 @@ class HttpSite(ServerFactory):
 
     def _make_room(self) -> bool:
         """Refuse an idle client. Return False if there is none that has to give way."""
-        connection = self._idle.replaceable(self.clock.seconds())
+        connection = self._idle.replaceable(self.clock.seconds(), self.admission.has_logins)
         if connection is not None:
             connection.refuse(_too_many(self.connections_limit))
         return connection is not None
+
+    def _make_room_for_guest(self) -> bool:
+        """Return whether there is a place for a guest. With logins, refuse an earlier guest that is no user for that."""
+        if len(self._guests) < GUESTS_COUNT:
+            return True
+        if not self.admission.has_logins:
+            return False
+        now = self.clock.seconds()
+        for guest, arrived_seconds in self._guests.items():
+            if now - arrived_seconds < GUEST_GRACE_SECONDS:
+                break
+            if not guest.is_busy_for_user:
+                guest.refuse(_too_many(self.connections_limit))
+                return True
+        return False
 
     def _is_fresh(self, turn: tuple[Standing, float] | None) -> bool:
         """Return whether a client is so new that its first request may not have been read yet."""
@@ -177,7 +207,7 @@ class HttpSite(ServerFactory):
     def opened(self, connection: Connection, is_guest: bool = False) -> None:
         """Add a connection."""
         if is_guest:
-            self._guests[connection] = None
+            self._guests[connection] = self.clock.seconds()
             self._limit_refused()
         else:
             self._connections[connection] = None
@@ -187,10 +217,13 @@ class HttpSite(ServerFactory):
         """Remove a connection that was closed."""
         self._forget(connection)
         self._refused.pop(connection, None)
+        self._aborted.discard(connection)
         self._check_drained()
 
     def refused(self, connection: Connection) -> None:
-        """Stop counting a refused connection, which lingers so that the client can read the response."""
+        """Free the place of a refused connection, which lingers so that the client can read the response."""
+        if connection not in self._connections and connection not in self._guests:
+            return
         self._forget(connection)
         self.refused_count += 1
         self._refused[connection] = None
@@ -205,7 +238,8 @@ class HttpSite(ServerFactory):
         if self._refused and len(self._refused) + len(self._guests) > limits.HTTP_REFUSED_COUNT:
             first = next(iter(self._refused))
             del self._refused[first]
-            first.cut()
+            self._aborted.add(first)
+            first.abort()  # A graceful close lasts until the client reads, and with TLS until the client closes, too.
 
     def _check_drained(self) -> None:
         if self._drained and not (self._connections or self._refused or self._guests):

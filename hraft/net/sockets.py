@@ -27,8 +27,10 @@ from hraft.operating_system.network import TCP_NOTSENT_LOWAT, allow_restart, ski
 
 #: Connections that the kernel keeps while the reactor is busy.
 BACKLOG_CONNECTIONS_COUNT = 4096
-#: Connections that are accepted in one reactor turn.
+#: Connections that are accepted in one reactor turn, from clients and from other nodes. A full port aborts as many, and their
+#: sockets are closed in the next turn. They are among the 64 files in `limits.RESERVED_FILES_COUNT`.
 ACCEPTED_CONNECTIONS_COUNT = 32
+ACCEPTED_PEERS_COUNT = 4
 #: Data that the kernel takes for a connection before it can send it: see `limit_unsent`.
 UNSENT_BYTES = 128 * 1024
 
@@ -59,11 +61,18 @@ class Listener:
         return gatherResults([maybeDeferred(port.stopListening) for port in ports])
 
 
-def listen(reactor: Any, where: Address | Endpoint, factory: IProtocolFactory) -> Listener:
-    """Listen on an address. When this returns, connections are accepted. Raises PortUnusable or BadAddress."""
+def listen(
+    reactor: Any, where: Address | Endpoint, factory: IProtocolFactory, accepted_count: int = ACCEPTED_CONNECTIONS_COUNT
+) -> Listener:
+    """Listen on an address, and accept `accepted_count` connections in each turn. Raises PortUnusable or BadAddress."""
     if isinstance(where, Endpoint):
-        return Listener([_listen_on_endpoint(reactor, where, factory)])
-    return Listener([_adopt(reactor, bound, factory) for bound in _bind(where)])
+        ports = [_listen_on_endpoint(reactor, where, factory)]
+    else:
+        ports = [_adopt(reactor, bound, factory) for bound in _bind(where)]
+    for port in ports:
+        if hasattr(port, "doRead"):  # The endpoint of a plugin may return any object.
+            _accept_few_at_a_time(port, accepted_count)
+    return Listener(ports)
 
 
 def host_endpoint(reactor: Any, host: str, port: int, timeout_seconds: float = CONNECT_TIMEOUT_SECONDS) -> IStreamClientEndpoint:
@@ -90,6 +99,9 @@ def _listen_on_endpoint(reactor: Any, where: Endpoint, factory: IProtocolFactory
     if hasattr(results[0], "getErrorMessage"):
         raise PortUnusable(f"cannot listen on {where}: {_one_line(results[0].value)}")
     port: IListeningPort = results[0]
+    # Twisted's default is 50. A socket of systemd has the backlog of its unit.
+    if isinstance(port, tcp.Port) and "systemd:" not in where.description and "backlog=" not in where.description:
+        port.socket.listen(BACKLOG_CONNECTIONS_COUNT)
     return port
 
 
@@ -154,12 +166,11 @@ def _adopt(reactor: Any, bound: socket.socket, factory: IProtocolFactory) -> ILi
     """Pass a bound socket to the reactor, which duplicates the descriptor, so the original is closed."""
     with bound:
         port: IListeningPort = reactor.adoptStreamPort(bound.fileno(), bound.family, factory)
-    _accept_few_at_a_time(port)
     skip_reset_connections(port)
     return port
 
 
-def _accept_few_at_a_time(port: Any) -> None:
+def _accept_few_at_a_time(port: Any, count: int) -> None:
     """Limit the connections that a port accepts in one reactor turn. Twisted accepts more when many arrive.
 
     The reactor reads from the accepted connections between two turns. So clients that send a request at once can be told apart
@@ -168,7 +179,7 @@ def _accept_few_at_a_time(port: Any) -> None:
     accept = port.doRead
 
     def accept_few() -> None:
-        port.numberAccepts = ACCEPTED_CONNECTIONS_COUNT
+        port.numberAccepts = count
         accept()
 
     port.doRead = accept_few

@@ -7,6 +7,7 @@ from types import MappingProxyType
 from typing import Any
 
 from hraft import limits
+from hraft.http.admission import Admission
 from hraft.http.http2 import Application
 from hraft.http.site import HttpSite
 from hraft.metrics import DiskCounters
@@ -23,6 +24,7 @@ from hraft.web.api import Api
 from hraft.web.dashboard import DashboardApi
 from hraft.web.guard import Guard
 from hraft.web.openapi import OpenApi
+from hraft.web.priorities import PATTERNS
 from hraft.web.routing import HttpCounters
 from hraft.web.store.batch import BatchApi
 from hraft.web.store.browse import BrowseApi
@@ -54,7 +56,7 @@ def node_api(
     extensions: Callable[[Hub], Sequence[Any]] = lambda hub: (),
     http2: Callable[[Api, Hub], Application | None] = lambda api, hub: None,
 ) -> Api:
-    """Return the API of a node, for `site` to serve.
+    """Return the API of a node, for `site` to serve, and tell the site which requests come first.
 
     `leases`: renews leases. None if the state machine belongs to an application; then there are no endpoints for keys.
     `forward`: followers forward writes to /key to the leader, as they always do under /v1.
@@ -62,7 +64,7 @@ def node_api(
     `join_answers`: the last response of each node at --join, for the dashboard.
     `observers`: are called for each request. The list can change at any time.
     `extensions`: returns more parts for the store, such as the API of etcd. It gets the hub of all watches.
-    `http2`: returns what answers requests over HTTP/2, if anything.
+    `http2`: returns what answers requests over HTTP/2, if anything. Like an extension, that can have `patterns`.
     The other arguments are sources of /metrics.
     """
     clock, counters = site.clock, HttpCounters(site.clock.seconds)
@@ -99,6 +101,7 @@ def node_api(
         ]
     streaming = watches, snapshots, dashboard
     api = Api(node, parts, site.scheduler, guard, counters, streaming, observers, site.memory)
-    site.has_logins = guard is not None and guard.logins is not None
     api.http2 = http2(api, watches.hub)
+    patterns = [part.patterns for part in (*parts, api.http2) if hasattr(part, "patterns")]
+    site.admission = Admission([PATTERNS, *patterns], has_logins=guard is not None and guard.logins is not None)
     return api

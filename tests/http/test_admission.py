@@ -5,7 +5,7 @@ from h2.errors import ErrorCodes
 from twisted.logger import capturedLogs
 
 from hraft.etcd.messages import LeaseRequest, LeaseResponse
-from hraft.http.admission import GRPC_GUESTS_COUNT, GUEST_SECONDS, HOLDING, KEPT_SECONDS, RENEWAL, SERVED
+from hraft.http.admission import GRPC_GUESTS_COUNT, GUEST_SECONDS, HOLDING, KEPT_SECONDS, SERVED
 from hraft.http.http1 import GATHERING_COUNT, HttpConnection
 from hraft.http.http2 import PREFACE
 from hraft.http.memory import UNCOUNTED_BYTES
@@ -13,6 +13,7 @@ from hraft.http.site import connections_count
 from hraft.http.turns import GATHER_SECONDS
 from hraft.kv.commands import GrantLease
 from hraft.server.memory_limit import MemoryShares
+from tests.support.full_nodes import FullNode
 from tests.support.grpc_cases import GrpcTestCase
 from tests.support.web_doubles import Served
 
@@ -54,12 +55,13 @@ def test_a_full_node_serves_one_renewal_or_check_on_a_new_connection():
         assert guest.is_closed
 
 
-@pytest.mark.parametrize("path", [b"/readyz/quorum", b"/health", b"/v1/status", b"/v1/cluster"])
-def test_a_full_node_gives_the_monitoring_the_same_status_as_one_with_room(path):
-    request = READ.replace(b"/key/a", path)
-    guest, response = ask(Served(connections_count=0), request + READ)
+@pytest.mark.parametrize("method", [b"GET", b"HEAD"])
+@pytest.mark.parametrize("path", [b"/livez", b"/readyz/quorum", b"/health", b"/v1/status", b"/v1/cluster"])
+def test_a_full_node_gives_the_monitoring_the_same_status_as_one_with_room(path, method):
+    request = READ.replace(b"GET /key/a", b"%b %b" % (method, path))
+    guest, response = ask(FullNode(0, has_logins=False), request + READ)
     assert response.count(b"HTTP/1.1 ") == 1
-    assert response.split()[1] == ask(Served(), request)[1].split()[1] != b"503"
+    assert response.split()[1] == ask(FullNode(1, has_logins=False), request)[1].split()[1] != b"503"
     assert guest.is_closed
 
 
@@ -102,9 +104,10 @@ def test_the_end_of_leases_waits_for_the_queue_of_renewals():
 
 
 def test_only_a_batch_of_renewals_comes_first():
-    assert RENEWAL.match(b"POST /v1/batch HTTP/1.1\r\nHost: a\r\nPriority: u=0\r\n")
-    assert not RENEWAL.match(b"POST /v1/batch HTTP/1.1\r\nHost: a\r\n")
-    assert not RENEWAL.match(b"POST /v1/leases HTTP/1.1\r\n")
+    renewals = Served().site.admission.renewals
+    assert renewals.match(b"POST /v1/batch HTTP/1.1\r\nHost: a\r\nPriority: u=0\r\n")
+    assert not renewals.match(b"POST /v1/batch HTTP/1.1\r\nHost: a\r\n")
+    assert not renewals.match(b"POST /v1/leases HTTP/1.1\r\n")
 
 
 def test_the_limit_follows_the_files_and_the_memory():

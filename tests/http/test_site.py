@@ -463,7 +463,7 @@ class ConnectionLimitTests(SiteTestCase):
         self.assertIn(b"too_many_connections", self.client.transport.value())
         self.assertEqual(limits.HTTP_REFUSED_COUNT + 3, len([client for client in self.served.clients if not client.is_closed]))
         self.assertTrue(self.client.transport.is_aborted, "it does not read")
-        self.assertEqual({False}, {client.transport.is_aborted for client in flood if client.is_closed}, "they may have read it")
+        self.assertEqual({True}, {client.transport.is_aborted for client in flood if client.is_closed}, "closing can take long")
         self.assertFalse(flood[-1].is_closed)
 
     def test_refused_and_broken_connections_give_their_place_back(self) -> None:

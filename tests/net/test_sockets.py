@@ -66,17 +66,19 @@ class ListenTests(SynchronousTestCase):
             def buildProtocol(self, addr: Any) -> None:
                 self.accepted_count += 1
 
-        factory = Counting()
-        where = Address("127.0.0.1", free_row(1))
-        (port,) = listen(reactor, where, factory)._ports
-        self.addCleanup(port.connectionLost, None)  # type: ignore[attr-defined]
-        reactor.removeReader(port)  # type: ignore[attr-defined]
-        clients = [socket.create_connection((where.host, where.port)) for _ in range(3 * ACCEPTED_CONNECTIONS_COUNT)]
-        for turns_count in (1, 2, 3):
-            port.doRead()  # type: ignore[attr-defined]
-            self.assertEqual(turns_count * ACCEPTED_CONNECTIONS_COUNT, factory.accepted_count)
-        for client in clients:
-            client.close()
+        for where in (Address("127.0.0.1", 0), parse_listening(f"tcp:{free_row(1)}:interface=127.0.0.1")):
+            factory = Counting()
+            listener = listen(reactor, where, factory)
+            (port,) = listener._ports
+            self.addCleanup(port.connectionLost, None)  # type: ignore[attr-defined]
+            reactor.removeReader(port)  # type: ignore[attr-defined]
+            # These are more than Twisted's default backlog holds.
+            clients = [socket.create_connection(("127.0.0.1", listener.port), 30) for _ in range(3 * ACCEPTED_CONNECTIONS_COUNT)]
+            for turns_count in (1, 2, 3):
+                port.doRead()  # type: ignore[attr-defined]
+                self.assertEqual(turns_count * ACCEPTED_CONNECTIONS_COUNT, factory.accepted_count)
+            for client in clients:
+                client.close()
 
     def test_endpoint_string(self) -> None:
         """Twisted's own strings work as they do elsewhere."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -219,3 +220,16 @@ def test_the_architecture_page_shows_the_layers() -> None:
     page = (ROOT / "docs" / "architecture.md").read_text("utf-8").split("## Layers")[1].split("\n## ")[0]
     shown = [line.split("`")[1].strip("/").removesuffix(".py") for line in page.splitlines() if line.startswith("| `")]
     assert [layer for layer in MAY_IMPORT if not layer.startswith("__")] == shown
+
+
+def test_the_http_server_knows_no_route() -> None:
+    """`web/` and `etcd/` supply the patterns of their requests. Docstrings and messages may name a path."""
+    route = re.compile(rb"/v[13(]|/key|livez|readyz|health|metrics|etcdserverpb")
+    literals = [
+        (path.name, node.value)
+        for path in (ROOT / "hraft" / "http").glob("*.py")
+        for node in ast.walk(ast.parse(path.read_text("utf-8")))
+        if isinstance(node, ast.Constant) and isinstance(node.value, bytes)
+    ]
+    assert len(literals) > 20
+    assert [literal for literal in literals if route.search(literal[1])] == []

@@ -325,6 +325,8 @@ class Hub:
         self._watchers: dict[Watcher, None] = {}
         #: How many of them share an outlet.
         self._sharing_count = 0
+        #: Streams that count as watches, but get nothing from the hub, by whether they share an outlet.
+        self.other_watches: dict[bool, set[Hashable]] = {False: set(), True: set()}
         self._groups: dict[WatchFilter, _Group] = {}
         self._interests: Interests[_Group] = Interests()
         #: The last revision that was sent to all groups, and the revision of the message that is being sent to some of them.
@@ -349,7 +351,7 @@ class Hub:
         self._is_stopped = False
 
     def __len__(self) -> int:
-        return len(self._watchers)
+        return len(self._watchers) + sum(map(len, self.other_watches.values()))
 
     # --- adding and removing watchers ------------------------------------------------------------
 
@@ -360,17 +362,22 @@ class Hub:
             raise stopping()
         if view.ends_without_leader and self.is_leaderless:
             raise leaderless()
-        if view.shares_outlet:
-            if self._sharing_count >= limits.GRPC_WATCHERS_COUNT:
-                raise too_many(limits.GRPC_WATCHERS_COUNT)
-        elif len(self._watchers) - self._sharing_count >= self._watchers_count:
-            raise too_many(self._watchers_count)
+        self.check_room(view.shares_outlet)
         if since is None:
             return
         if since > store.revision:
             raise unknown_revision(since, store.revision)
         if since < store.oldest_revision:
             raise compacted(since, store.oldest_revision)
+
+    def check_room(self, shares_outlet: bool) -> None:
+        """Raise Problem if the limit of this kind of watches is reached."""
+        if shares_outlet:
+            count, limit = self._sharing_count, limits.GRPC_WATCHERS_COUNT
+        else:
+            count, limit = len(self._watchers) - self._sharing_count, self._watchers_count
+        if count + len(self.other_watches[shares_outlet]) >= limit:
+            raise too_many(limit)
 
     def add(self, view: WatchFilter, since: int | None, stream: Stream, outlet: Hashable = None) -> Watcher:
         """Add a watcher for the changes after `since`, or for new changes only. Call `check` before.

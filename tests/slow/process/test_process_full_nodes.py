@@ -1,0 +1,108 @@
+"""Real nodes with few files, which clients fill. `tests/slow/edges/test_full_nodes.py` tries each door in memory."""
+
+from __future__ import annotations
+
+import os
+import socket
+import ssl
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
+
+import pytest
+
+from hraft import limits
+from hraft.auth.users import edit_users, hash_token
+from hraft.kv.users import User
+from tests.support import certificates
+from tests.support.processes import PATIENCE_SECONDS, Node, ProcessCluster, wait_until
+from tests.support.requirements import needs
+from tests.support.web_doubles import get
+
+pytestmark = needs("linux", sys.platform == "linux", "the tests count the files in /proc")
+
+PLACES_COUNT = 8
+FILES_COUNT = PLACES_COUNT + limits.RESERVED_FILES_COUNT
+ADMIN = {"Authorization": "Bearer of-admin"}
+
+
+class Filled:
+    """A node with logins, and connections to it that the test never closes."""
+
+    def __init__(self, cluster: ProcessCluster, has_tls: bool, stack: ExitStack) -> None:
+        self._stack = stack
+        users = str(cluster.folder / "users")
+        edit_users(users, lambda found: found.update(admin=User("admin", "admin", tokens=(hash_token("of-admin"),))))
+        self.tls_options = []
+        if has_tls:
+            made = certificates.node("localhost", "127.0.0.1")
+            self.tls_options = ["--cacert", certificates.ca()]
+            cluster.context = ssl.create_default_context(cafile=certificates.ca())
+            cluster.certificates_of = lambda _: [f"--cert={made.certificate}", f"--key={made.key}", *self.tls_options]
+        self.node: Node = cluster.node("--auth", f"file:{users}", "--snapshot-entries", "3")
+        self.node.under = ("sh", "-c", f'ulimit -n {FILES_COUNT}; exec "$@"', "sh")
+        self.node.start().wait_until_started()
+        self.url = f"{'https' if has_tls else 'http'}://localhost:{self.node.http_port}"
+
+    def connect(self, request: bytes = b"") -> socket.socket:
+        connection = socket.create_connection(("127.0.0.1", self.node.http_port), PATIENCE_SECONDS)
+        if self.node.cluster.context is not None:
+            connection = self.node.cluster.context.wrap_socket(connection, server_hostname="localhost")
+        self._stack.enter_context(connection).sendall(request)
+        return connection
+
+    def files_count(self) -> int:
+        assert self.node.process is not None
+        return len(os.listdir(f"/proc/{self.node.process.pid}/fd"))
+
+    def is_written(self) -> bool:
+        return self.node.ask("PUT", "/v1/kv/a", b"b", headers=ADMIN).status in (200, 201)
+
+
+@pytest.fixture(params=["plain", "tls"])
+def filled(request: pytest.FixtureRequest, cluster: ProcessCluster) -> Iterator[Filled]:
+    with ExitStack() as stack:
+        yield Filled(cluster, request.param == "tls", stack)
+
+
+def test_clients_without_a_login_take_neither_the_places_nor_the_files(filled: Filled) -> None:
+    """They reach the HTTP port and the Raft port, and neither read nor close."""
+    counts = []
+    with ExitStack() as stack:
+        for number in range(FILES_COUNT):
+            with suppress(ConnectionError, ssl.SSLError):
+                filled.connect(get("/v1/discovery"))
+            if number % 2:
+                stack.enter_context(socket.create_connection(("127.0.0.1", filled.node.raft_port), PATIENCE_SECONDS))
+            counts.append(filled.files_count())
+        for _ in range(4):
+            wait_until(filled.is_written, "a user writes")
+    # The node has no connections to other members.
+    assert max(counts) <= FILES_COUNT - 2 * limits.MEMBERS_COUNT
+    assert "Too many open files" not in filled.node.log()
+
+
+def test_an_admin_removes_the_user_who_has_filled_a_node(filled: Filled) -> None:
+    node = filled.node
+    for name in ("greedy", "other"):
+        assert node.ask("POST", "/v1/users", {"user": name, "role": "read"}, headers=ADMIN).status == 201
+    token = node.ask("POST", "/v1/users/greedy/tokens", headers=ADMIN).json()["token"]
+    login = f"Authorization: Bearer {token}"
+    watches = [filled.connect(get("/v1/watch?key=a", login)) for _ in range(PLACES_COUNT * 3 // 4)]
+    assert all(watch.recv(12) == b"HTTP/1.1 200" for watch in watches)
+
+    def is_full() -> bool:
+        return filled.connect(get("/v1/kv/a", login)).recv(12) == b"HTTP/1.1 503"
+
+    wait_until(is_full, "the node is full")
+    curl = ["curl", "--fail", "-X", "DELETE", "-H", f"Authorization: {ADMIN['Authorization']}", *filled.tls_options]
+    subprocess.run([*curl, "--noproxy", "*", f"{filled.url}/v1/users/other"], check=True, capture_output=True)
+    wait_until(is_full, "the node is full")
+    token_file = node.cluster.folder / "token"
+    token_file.write_text("of-admin")
+    token_file.chmod(0o600)
+    hraft = [sys.executable, "-m", "hraft", "--endpoints", filled.url, "--token-file", str(token_file), *filled.tls_options]
+    done = subprocess.run([*hraft, "users", "remove", "greedy"], env=node.cluster.environment, capture_output=True, text=True)
+    assert (done.returncode, done.stderr) == (0, "")
+    wait_until(filled.is_written, "the watches of the user have ended")
