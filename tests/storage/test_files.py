@@ -19,6 +19,7 @@ from hraft.operating_system.files import HAS_MODES, posix_calls
 from hraft.storage.files import FailStop, LocalFileSystem, disk_use
 from hraft.storage.log import SEGMENT_PADDING_BYTES
 from hraft.storage.storage import Storage
+from tests.cli.offline_samples import IDENTITY, Made
 from tests.storage.storage_samples import CLUSTER, STORY, essence, expected, lines, snapshot
 from tests.support.requirements import needs_posix
 
@@ -131,3 +132,13 @@ def test_a_file_that_finds_no_free_inode_is_a_disk_error(tmp_path: Path, number:
     with patch.object(posix_calls, "open", side_effect=OSError(number, "no")), pytest.raises(OSError, match="no"):
         LocalFileSystem(counters).create(str(tmp_path / "snapshot"))
     assert errors_count == counters.errors_count
+
+
+def test_a_segment_that_a_copy_has_left_behind_is_not_only_blamed_on_the_disk(tmp_path: Path) -> None:
+    first_segment = Path(Made(tmp_path / "older", last=20).segments()[0])
+    newer = Made(tmp_path / "newer", last=40, snapshot_index=38, compact=True)
+    shutil.copy(first_segment, f"{newer.path}/log")
+    storage = Storage(LocalFileSystem(), newer.path, IDENTITY.cluster_id)
+    [note] = storage.recover().notes
+    storage.close()
+    assert "rsync without --delete" in note
