@@ -20,6 +20,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.handshakes import TOKEN, Secured, hraft
 from tests.support.paths import ROOT
 from tests.support.ports import free_ports
 from tests.support.processes import Node, ProcessCluster, wait_until
@@ -214,3 +215,20 @@ def _walk(cluster: ProcessCluster, servers: Servers) -> None:
     second.start()
     assert servers.primary() is third
     wait_until(lambda: second.sql("SELECT count(*) FROM numbers") == "39", "the old primary has all rows", PATIENCE_SECONDS)
+
+
+def test_the_settings_for_tls_and_a_user(cluster: ProcessCluster) -> None:
+    """patronictl has the same client of the store as Patroni, and needs no PostgreSQL."""
+    secured = Secured(cluster)
+    node = secured.start(*secured.certificate_options)
+    page = PAGE.read_text("utf-8")
+    [user] = re.findall(r"users add .*", page)
+    admin = ("-e", f"https://{node.http_address}", "--cacert", secured.ca)
+    variables = {"HRAFT_TOKEN": TOKEN}
+    hraft(secured, *admin, *user.split(), variables=variables, stdin="change-me-first\n")
+    hraft(secured, *admin, "put", "/service/main/config", '{"ttl": 30}', variables=variables)
+    [text] = re.findall(r"```yaml\n(.*?)```", page, re.DOTALL)
+    text = re.sub(r"hosts: .*", f"hosts: ['{node.http_address}']", text).replace("/etc/patroni-ca.pem", secured.ca)
+    settings = secured.private_file("patroni.yml", text)
+    subprocess.run([f"{PATRONI}ctl", "-c", settings, "edit-config", "--force", "--set", "ttl=40"], check=True, timeout=120)
+    assert {"ttl": 40} == json.loads(hraft(secured, *admin, "get", "/service/main/config", variables=variables))
