@@ -23,6 +23,8 @@ _VERBOSE: Final = Flag("verbose", "list all checks, even if they succeed")
 _EXCLUDE: Final = Words("exclude", "names of checks to ignore, separated by commas or in repeated parameters")
 _ALL: Final = QueryParameters((_VERBOSE, _EXCLUDE))
 _ONE: Final = QueryParameters((_VERBOSE,))
+#: The names of etcd's checks, and what answers them here.
+_ETCD_NAMES: Final = {"linearizable_read": ("quorum",), "serializable_read": ("running", "ping"), "data_corruption": ("state",)}
 _HEADERS: Final = headers_of(TEXT)
 
 
@@ -71,6 +73,7 @@ def one_check(segment: bytes, checks: Iterable[Check]) -> tuple[Check, ...]:
     """Return the check named by the last segment of a path. Raise Problem if it does not exist."""
     by_name = {check.name: check for check in checks}
     name = segment.decode("utf-8", "replace")
+    name = next((own for own in _ETCD_NAMES.get(name, ()) if own in by_name), name)
     if name not in by_name:
         raise Problem(404, "not_found", f"unknown check {name[:40]!r}; available: {', '.join(by_name)}")
     return (by_name[name],)

@@ -23,6 +23,13 @@ ILL = (Check("leader", True, "node1"), Check("quorum", False, "1 of 3 voters\nwe
 
 
 class HealthTests(WireTestCase):
+    def test_the_checks_of_etcd_are_answered(self) -> None:
+        self.node.checks = (*ILL, Check("running", True), Check("state", True))
+        names = ("linearizable_read", "serializable_read", "data_corruption")
+        self.assertEqual([503, 200, 200], [self.ask("GET", f"/readyz/{name}").status for name in names])
+        self.node.checks = (Check("ping", True),)
+        self.assertEqual(200, self.ask("GET", "/livez/serializable_read").status)
+
     def test_a_healthy_node_passes_all_checks(self) -> None:
         """Two letters, which is what Kubernetes' own servers say."""
         self.node.checks = WELL
