@@ -9,6 +9,7 @@ digest of the header, and never the header itself.
 
 from __future__ import annotations
 
+import errno
 import secrets
 from base64 import b64decode
 from collections import Counter, OrderedDict
@@ -552,8 +553,10 @@ class KeptUsers:
 
     def _mistaken(self, failure: Failure) -> None:
         reason = in_words(failure.value)
+        is_repeated = reason == self.problem and self._stamp != self._last_stamp
         self._set_problem(reason)
-        _log.error("could not reload the users, continuing with the old ones: {reason}", reason=reason)
+        if not is_repeated:
+            _log.error("could not reload the users, continuing with the old ones: {reason}", reason=reason)
 
     def _set_problem(self, problem: str) -> None:
         self.problem = problem
@@ -594,6 +597,8 @@ def _news(path: str, known: Stamp | None, last: Stamp | None, is_complete: bool)
     try:
         return stamp, _checked(path, stamp, may_be_empty=False)
     except BadUserFile as error:
+        if isinstance(error.__cause__, OSError) and error.__cause__.errno in (errno.EMFILE, errno.ENFILE):
+            raise  # The file may be valid. Its version is not recorded, so the next check reads it again.
         return stamp, error
 
 

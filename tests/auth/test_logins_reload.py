@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 from collections.abc import Iterator
@@ -102,6 +103,19 @@ def test_o21_a_mistake_changes_nothing(tmp_path: Path, logged: list[LogEvent]) -
     edited.write(line_of(BOB) + b"\n")
     edited.wait()
     assert edited.knows(b"token-2")
+
+
+def test_a_file_that_could_not_be_opened_is_read_later(tmp_path: Path, logged: list[LogEvent]) -> None:
+    """Otherwise a removed user could log in until the next change of the file."""
+    edited = Edited(tmp_path / "users", ADA)
+    edited.write(line_of(BOB) + b"\n")
+    with patch("hraft.auth.users.read_ordinary", side_effect=OSError(errno.EMFILE, "Too many open files")):
+        for _ in range(3):
+            edited.wait()
+    [reason] = errors_in(logged)
+    assert "Too many open files" in reason
+    edited.wait()
+    assert not edited.knows(b"token-1")
 
 
 def test_missing_file_keeps_the_users(tmp_path: Path, logged: list[LogEvent]) -> None:
