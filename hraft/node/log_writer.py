@@ -15,6 +15,7 @@ from hraft.metrics import COUNT_BOUNDS, Histogram
 from hraft.node.environment import Environment
 from hraft.node.events import EventLog
 from hraft.raft.types import Save
+from hraft.storage.files import OutOfDescriptors
 
 #: A save of up to this many entries is small: the reactor thread waits for it briefly.
 SMALL_SAVE_ENTRIES_COUNT = 2
@@ -26,7 +27,8 @@ class LogWriter:
 
     A failed save is never repeated, because it is unknown what a failed fsync left on disk (D1). A full disk is different: it
     leaves nothing of the save behind, so the same save is retried until there is room (D3). Until then, `NodeRuntime.propose`
-    rejects writes. `DiskSpace` rejects them earlier, as soon as the free space falls below a reserve.
+    rejects writes. `DiskSpace` rejects them earlier, as soon as the free space falls below a reserve. A lack of file
+    descriptors is treated like a full disk.
     """
 
     def __init__(
@@ -53,6 +55,7 @@ class LogWriter:
         self.in_flight: Save | None = None
         #: Why nothing can be saved now, or None.
         self.full_reason: str | None = None
+        self._lacks_descriptors = False
         #: The duration of saves, the number of entries in each, and how often the disk was full.
         self.seconds = Histogram()
         self.entries = Histogram(COUNT_BOUNDS)
@@ -86,7 +89,8 @@ class LogWriter:
         save, self.in_flight = self.in_flight, None
         if self.full_reason is not None:
             self.full_reason = None
-            self._events.disk_has_room()
+            if not self._lacks_descriptors:
+                self._events.disk_has_room()
             self._set_disk_full(None)
         assert save is not None
         self.seconds.observe(self._clock.seconds() - self._began_at)
@@ -98,10 +102,14 @@ class LogWriter:
         if not failure.check(StorageFull):
             self._environment.halt(f"a save failed: {in_words(failure.value)}")
             return
-        self.full_count += 1
-        if self.full_reason is None:
-            self._events.disk_is_full(str(failure.value))
-        self.full_reason = f"the disk is full: {failure.value}"
+        self._lacks_descriptors = isinstance(failure.value, OutOfDescriptors)
+        if self._lacks_descriptors:
+            self.full_reason = str(failure.value)  # The alarm logs it.
+        else:
+            self.full_count += 1
+            if self.full_reason is None:
+                self._events.disk_is_full(str(failure.value))
+            self.full_reason = f"the disk is full: {failure.value}"
         self._set_disk_full(self.full_reason)
         if not self._is_stopped:
             self._retry = self._clock.callLater(STORAGE_RETRY_SECONDS, self._write)

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import errno
 import os
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from types import TracebackType
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 import msgspec
+from twisted.logger import Logger
 
 from hraft.errors import StorageFailed, StorageFull
 from hraft.metrics import DiskCounters
@@ -28,6 +30,15 @@ from hraft.operating_system.files import (
 )
 
 LOST_WHILE_RUNNING = "was deleted, moved or replaced while the node was running"
+#: The pause between two attempts to open a file, while the process or the system has no free descriptor.
+DESCRIPTOR_RETRY_SECONDS = 0.1
+
+T = TypeVar("T")
+_log = Logger()
+
+
+class OutOfDescriptors(StorageFull):
+    """No more files can be opened. The disk works, nothing was changed, and the same call may be repeated."""
 
 
 class File(Protocol):
@@ -177,6 +188,13 @@ class LocalFileSystem:
         fsync_directory(path)
 
 
+def open_to_read(file_system: FileSystem, path: str) -> File:
+    """Open an existing file that is only read. Tools that watch a directory report each local file that was open for writing."""
+    if isinstance(file_system, LocalFileSystem):
+        return LocalFile(path, os.O_RDONLY)
+    return file_system.open(path)
+
+
 class MemoryFile:
     """A file of a `MemoryFileSystem`."""
 
@@ -264,10 +282,16 @@ def sync(file: File) -> None:
 
 
 def sync_directory(file_system: FileSystem, path: str) -> None:
-    """Make the names in a directory durable. Raises StorageFailed like `sync`."""
+    """Make the names in a directory durable. Raises StorageFailed like `sync`. Waits while no file can be opened."""
+    wait_for_descriptor(lambda: _sync_directory(file_system, path))
+
+
+def _sync_directory(file_system: FileSystem, path: str) -> None:
     try:
         file_system.fsync_directory(path)
     except OSError as error:
+        if is_out_of_descriptors(error):
+            raise  # The directory was not opened, so no fsync has failed.
         raise StorageFailed(f"{path}: fsync of the directory failed: {error}; the data on disk is unknown") from error
 
 
@@ -281,7 +305,8 @@ def replace_file(file_system: FileSystem, directory: str, name: str, data: bytes
     finally:
         file.close()
     file_system.rename(temporary, f"{directory}/{name}")
-    sync_directory(file_system, directory)
+    # The reactor thread replaces files, too. It must not wait for a descriptor, because only it can close connections.
+    _sync_directory(file_system, directory)
 
 
 class DiskUse(msgspec.Struct, frozen=True):
@@ -319,13 +344,41 @@ def is_full(error: OSError) -> bool:
     return error.errno in (errno.ENOSPC, errno.EDQUOT)
 
 
+def is_out_of_descriptors(error: OSError) -> bool:
+    """Return whether the process or the system has too many open files. That says nothing about the disk."""
+    return error.errno in (errno.EMFILE, errno.ENFILE)
+
+
+def wait_for_descriptor(function: Callable[[], T]) -> T:
+    """Call a function that opens a file, and block and repeat it for as long as no file can be opened.
+
+    This is for the middle of a change, which its caller could not repeat as a whole. The node behaves as with a slow disk. Do
+    not call this in the reactor thread of a running node.
+    """
+    is_logged = False
+    while True:
+        try:
+            return function()
+        except OSError as error:
+            if not is_out_of_descriptors(error):
+                raise
+            if not is_logged:
+                is_logged = True
+                _log.warn("waiting to go on with the disk: {reason}", reason=_lack_of_descriptors(error))
+        time.sleep(DESCRIPTOR_RETRY_SECONDS)
+
+
+def _lack_of_descriptors(error: OSError) -> str:
+    return f"no more files can be opened: {error}; raise the limit of open files (docs/operating.md#open-files)"
+
+
 @contextmanager
 def unless_out_of_descriptors() -> Iterator[None]:
-    """End a periodic check early if no more files can be opened. That says nothing about the disk."""
+    """End work that can be left out, such as a periodic check, if no more files can be opened."""
     try:
         yield
     except OSError as error:
-        if error.errno not in (errno.EMFILE, errno.ENFILE):
+        if not is_out_of_descriptors(error):
             raise
 
 
@@ -389,6 +442,8 @@ class FailStop:
         elif isinstance(error, OSError):
             if is_full(error):
                 raise StorageFull(f"the disk is full: {error}; free disk space, and the write is repeated") from error
+            if is_out_of_descriptors(error):
+                raise OutOfDescriptors(_lack_of_descriptors(error)) from error
             # An error of a read or a write has no file name.
             self._reason = str(error) if error.filename else f"{self._directory}: {error}"
             raise StorageFailed(f"the disk failed: {self._reason}") from error

@@ -23,7 +23,18 @@ import msgspec
 from hraft.errors import BadMessage, LogCorrupted, StorageFailed, StorageFull
 from hraft.raft.codec import decode_entries, encode_entries
 from hraft.raft.types import Entry, HardState
-from hraft.storage.files import File, FileSystem, after_a_loss, is_full, names_in, replaced, sync, sync_directory, write_all
+from hraft.storage.files import (
+    File,
+    FileSystem,
+    after_a_loss,
+    is_full,
+    names_in,
+    open_to_read,
+    replaced,
+    sync,
+    sync_directory,
+    write_all,
+)
 
 #: A new segment is created when the last one reaches this size.
 SEGMENT_BYTES = 16 * 1024 * 1024
@@ -423,7 +434,7 @@ class Journal:
         _check_batch_end(self._file, self._checked_end)
         self._checked_end = self._segments[-1].end
         for segment in self._segments:
-            with closing(self._file_system.open(self._path(segment))) as file:
+            with closing(open_to_read(self._file_system, self._path(segment))) as file:
                 if segment.end:  # Otherwise it is damaged, and waits for the compaction.
                     _check_batch_end(file, segment.end)
 

@@ -19,7 +19,19 @@ from hraft import limits
 from hraft.errors import BadMessage, FormatUnknown, LogCorrupted
 from hraft.raft.codec import decode_snapshot, encode_snapshot
 from hraft.raft.types import EntryId, Snapshot
-from hraft.storage.files import FailStop, File, FileSystem, is_full, names_in, replaced, sync, sync_directory, write_all
+from hraft.storage.files import (
+    FailStop,
+    File,
+    FileSystem,
+    is_full,
+    names_in,
+    open_to_read,
+    replaced,
+    sync,
+    sync_directory,
+    wait_for_descriptor,
+    write_all,
+)
 
 SNAPSHOTS_KEPT_COUNT = 2
 #: A snapshot is synced after every so many bytes, so that log writes do not wait for one large sync.
@@ -311,7 +323,7 @@ class Snapshots:
         self._file_system.listdir(self._directory)
         with self._lock:
             if self._newest is not None:
-                with closing(self._file_system.open(self._path(snapshot_name(self._newest.id)))) as file:
+                with closing(open_to_read(self._file_system, self._path(snapshot_name(self._newest.id)))) as file:
                     if not _FOOTER.search(file.read(max(0, file.size() - FOOTER_BYTES), FOOTER_BYTES)):
                         raise replaced(file.path)
 
@@ -322,9 +334,14 @@ class Snapshots:
         Raises LogCorrupted if the file is missing, damaged or contains another snapshot.
         """
         name = snapshot_name(snapshot.id)
-        with self._fail_stop, self._lock:
+
+        def opened() -> File:
+            with self._lock:
+                return self._file_system.open(self._path(name))
+
+        with self._fail_stop:
             try:
-                file = self._file_system.open(self._path(name))
+                file = wait_for_descriptor(opened)  # A node can apply nothing before it has read its snapshot.
             except FileNotFoundError as error:
                 raise LogCorrupted(f"{self._path(name)} does not exist") from error
         try:
@@ -349,7 +366,8 @@ class Snapshots:
         file = self._file_system.create(self._path(temporary))
 
         def verified() -> None:
-            self._verified(temporary, snapshot)
+            # Otherwise the whole file would have to be sent again.
+            wait_for_descriptor(lambda: self._verified(temporary, snapshot))
             self._keep_received(snapshot.id, temporary)
 
         def remove() -> None:

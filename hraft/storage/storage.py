@@ -16,7 +16,15 @@ from hraft.errors import LogCorrupted
 from hraft.feature_level import FEATURE_LEVEL
 from hraft.raft.types import ORIGIN, Configuration, Entry, EntryId, HardState, Save, Snapshot
 from hraft.storage.commit_note import read_commit_note, write_commit_note
-from hraft.storage.files import FailStop, FileSystem, after_a_loss, is_full, sync_directory, unless_out_of_descriptors
+from hraft.storage.files import (
+    FailStop,
+    FileSystem,
+    after_a_loss,
+    is_full,
+    sync_directory,
+    unless_out_of_descriptors,
+    wait_for_descriptor,
+)
 from hraft.storage.log import SEGMENT_BYTES, SEGMENT_PADDING_BYTES, FoundLog, Journal, read_log, repair
 from hraft.storage.log_end import LogEnd, read_log_end, write_log_end
 from hraft.storage.missing_files import missing_beginning, missing_end
@@ -165,7 +173,7 @@ class Storage:
         journal = self._opened()
         if not journal.is_at_path():
             self.check_files()
-        with self._fail_stop, unless_out_of_descriptors():
+        with self._fail_stop:
             self._note_end(journal, is_durable=False)
             write_commit_note(self._file_system, self._log_path, entry_id)
 
@@ -208,7 +216,7 @@ class Storage:
             return
         try:
             if not self._fail_stop.failed:
-                with self._fail_stop:
+                with self._fail_stop, unless_out_of_descriptors():
                     self._note_end(journal, is_durable=True)
         finally:
             self._journal = None
@@ -219,7 +227,7 @@ class Storage:
     def _note_new_segment(self, journal: Journal) -> None:
         """Note a new segment durably before anything in it is acknowledged. Other batches are noted later, without a sync."""
         if journal.last_segment != self._noted_segment:
-            self._note_end(journal, is_durable=True)
+            wait_for_descriptor(lambda: self._note_end(journal, is_durable=True))
 
     def _note_end(self, journal: Journal, is_durable: bool) -> None:
         newest = self._snapshots.newest

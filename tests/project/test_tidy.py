@@ -20,7 +20,8 @@ REAL_PROCESSES = ("tests/slow/process", "tests/long/process", "tests/release/int
 OWN_THREADS = ("hraft/contrib/outages.py", "hraft/cli/operating/dev.py", "hraft/operating_system/windows_files.py")
 #: Calls that block the reactor or make a run unrepeatable, and the folders that may use them.
 BANNED_CALLS = {
-    "time.sleep": (*REAL_PROCESSES, *OWN_THREADS, "tests/release/chaos"),
+    # The storage runs in worker threads, and waits there for a file descriptor.
+    "time.sleep": (*REAL_PROCESSES, *OWN_THREADS, "tests/release/chaos", "hraft/storage/files.py"),
     "time.time": REAL_PROCESSES,
     "random.random": (),
     "random.randint": (),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import itertools
 from collections.abc import Callable
 from functools import partial
 from unittest import TestCase
@@ -10,7 +11,7 @@ from unittest import TestCase
 import pytest
 
 from hraft.errors import LogCorrupted, StorageFailed, StorageFull
-from hraft.raft.types import HardState
+from hraft.raft.types import ORIGIN, HardState
 from hraft.simulation.machine.disk import PowerCut, SimulatedDisk, SimulatedFile
 from hraft.storage.files import write_all
 from hraft.storage.storage import Storage
@@ -118,6 +119,56 @@ class SweepTests(TestCase):
         self.assertGreater(len(happened), 100)
         operations = {text.split()[0] for text in happened}
         self.assertLessEqual({"fdatasync", "fsync_directory", "rename", "remove", "write", "read"}, operations)
+
+
+class NoDescriptorsFrom:
+    """The operations that open a file fail from the n-th one on, until the storage has paused or raised."""
+
+    def __init__(self, number: int) -> None:
+        self.left_count = number
+        self.happened: list[str] = []
+        self.is_over = False
+
+    def __call__(self, operation: str, path: str) -> None:
+        if operation in ("create", "open", "listdir", "fsync_directory") and not self.is_over:
+            self.left_count -= 1
+            if self.left_count <= 0:
+                self.happened.append(operation)
+                raise OSError((errno.EMFILE, errno.ENFILE)[self.left_count % 2], "Too many open files", path)
+
+
+def read_newest(storage: Storage) -> None:
+    opened = storage.open_snapshot()
+    opened.close()
+    with storage.read_snapshot(opened.snapshot) as found:
+        assert list(found)
+
+
+def test_a_lack_of_descriptors_at_any_operation_loses_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The storage waits, or raises StorageFull with the true cause and lets the same call be repeated."""
+    ending = [read_newest, Storage.check_files, lambda storage: storage.note_commit(ORIGIN), Storage.close]
+    operations: list[str] = []
+    for number in itertools.count(1):
+        fault = NoDescriptorsFrom(number)
+        disk = SimulatedDisk(fault=fault)
+        monkeypatch.setattr("time.sleep", lambda _, fault=fault: setattr(fault, "is_over", True))
+        storage = durable(disk)
+        for count, step in enumerate([Storage.recover, *STORY, *ending], -1):
+            try:
+                step(storage)
+            except StorageFull as error:
+                assert "open files" in str(error) and "disk" not in str(error)
+                fault.is_over = True
+                if 0 <= count < len(STORY):
+                    for choose in (worst_luck, best_luck):
+                        assert essence(recovered(disk.after_crash(choose))) in possible(count), number
+                step(storage)
+        fault.is_over = True
+        assert essence(recovered(disk.after_crash(worst_luck))) == expected(len(STORY)), number
+        if not fault.happened:
+            break
+        operations.append(fault.happened[0])
+    assert set(operations) == {"create", "open", "listdir", "fsync_directory"}
 
 
 class FullDiskTests(TestCase):

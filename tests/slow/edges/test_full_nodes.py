@@ -213,6 +213,18 @@ def test_other_guests_do_not_keep_an_admin_out(node, request_bytes):
     assert node.status_of(get("/v1/users", ADMIN)) == 200
 
 
+@pytest.mark.parametrize(("request_bytes", "seconds"), [(b"", 0.1), (get("/v1/users", ADMIN), 1)])
+def test_guests_that_have_just_arrived_or_are_users_keep_their_places(request_bytes, seconds):
+    node = FullNode(0)
+    node.node.at_once = node.node.is_fresh = False
+    for _ in range(limits.HTTP_REFUSED_COUNT * 3 // 4):
+        guest = node.connect()
+        if request_bytes:
+            guest.send(request_bytes)
+    node.clock.advance(seconds)
+    assert node.status_of(get("/livez")) == 503
+
+
 def test_observing_an_election_counts_as_a_watch(monkeypatch):
     monkeypatch.setattr(limits, "GRPC_WATCHERS_COUNT", 1)
     node = FullNode(8)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 import json
+import os
 import shutil
 from contextlib import suppress
 from functools import partial
@@ -23,6 +24,7 @@ from twisted.logger import capturedLogs, eventAsText
 from hraft.errors import HraftError
 from hraft.kv.commands import Set, encode_command
 from hraft.kv.store import KeyValueStore
+from hraft.operating_system.files import posix_calls
 from hraft.raft.codec import new_entry
 from hraft.raft.types import Configuration, EntryKind, HardState, Install, Save, Snapshot
 from hraft.server.service import HraftService
@@ -338,9 +340,20 @@ def test_writes_do_not_make_a_node_check_all_files_more_often(tmp_path, monkeypa
 def test_a_node_goes_on_when_the_process_cannot_open_more_files(tmp_path, monkeypatch):
     node = Node(tmp_path / "node").run(1)
     with monkeypatch.context() as patch:
-        patch.setattr(LocalFileSystem, "open", Mock(side_effect=OSError(errno.EMFILE, "Too many open files")))
+        patch.setattr(posix_calls, "open", Mock(side_effect=OSError(errno.EMFILE, "Too many open files")))
         node.run(STOP_SECONDS)
     assert 3 == node.write(1).last_index and not node.halted
+
+
+def test_the_check_opens_no_data_for_writing(tmp_path, monkeypatch):
+    node = Node(tmp_path / "node").run(1).write(1).run(1)
+    opening = Mock(wraps=posix_calls.open)
+    monkeypatch.setattr(posix_calls, "open", opening)
+    node.run(3)
+    flags = {os.path.basename(call.args[0]): call.args[1] for call in opening.call_args_list}
+    del flags["log-end.json"]  # The check brings it up to date.
+    assert "node.json" in flags and len(flags) > 1
+    assert set(flags.values()) == {os.O_RDONLY}
 
 
 @pytest.mark.parametrize("writes_count", [0, 3])

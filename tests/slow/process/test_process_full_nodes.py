@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
+import http.client
 import os
 import socket
 import ssl
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 
 import pytest
 
 from hraft import limits
 from hraft.auth.users import edit_users, hash_token
 from hraft.kv.users import User
+from hraft.storage.log import SEGMENT_BYTES
 from tests.support import certificates
 from tests.support.processes import PATIENCE_SECONDS, Node, ProcessCluster, wait_until
 from tests.support.requirements import needs
@@ -106,3 +108,30 @@ def test_an_admin_removes_the_user_who_has_filled_a_node(filled: Filled) -> None
     done = subprocess.run([*hraft, "users", "remove", "greedy"], env=node.cluster.environment, capture_output=True, text=True)
     assert (done.returncode, done.stderr) == (0, "")
     wait_until(filled.is_written, "the watches of the user have ended")
+
+
+def test_a_node_without_free_files_waits_and_loses_nothing(cluster: ProcessCluster) -> None:
+    """The limit of the running process is lowered while it needs a snapshot and a new segment."""
+    import resource
+
+    node = cluster.node("--snapshot-entries", "3").start().wait_until_started()
+    assert node.process is not None
+    connection = http.client.HTTPConnection("127.0.0.1", node.http_port, timeout=PATIENCE_SECONDS)
+    value = b"x" * 2_000_000
+    with closing(connection):
+        connection.request("GET", "/livez")
+        connection.getresponse().read()
+        before = resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE)
+        resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE, (3, before[1]))
+        for number in range(SEGMENT_BYTES // len(value) + 2):
+            connection.request("PUT", f"/v1/kv/{number}", value)
+            body = connection.getresponse().read()
+    assert b"no more files can be opened" in body
+    node.wait_for_log("alarm disk_full: no more files can be opened")
+    node.wait_for_log("could not take a snapshot, retrying later: no more files can be opened")
+    resource.prlimit(node.process.pid, resource.RLIMIT_NOFILE, before)
+    node.wait_for_log("alarm disk_full has ended")
+    assert "disk is full" not in node.log()
+    node.kill()
+    node.start().wait_until_started()
+    assert {node.ask("GET", f"/v1/kv/{each}").status for each in range(number + 1)} == {200}
