@@ -9,7 +9,7 @@ import pytest
 from hraft.peers.connection import PEER_SILENCE_SECONDS
 from hraft.peers.interface import PeerIdentity
 from hraft.raft.types import AppendEntriesResponse, Envelope, PreVote, RequestVote, RequestVoteResponse, TimeoutNow
-from tests.support.fake_network import Node, PeersTestCase
+from tests.support.fake_network import Node, PeersTestCase, hello_bytes, stranger_at
 
 COPY = "copy:1"
 
@@ -247,3 +247,27 @@ class ExchangedAddressTests(PeersTestCase):
         for node in nodes:
             for other in nodes:
                 self.assertTrue(node is other or node.transport.is_connected(other.transport.identity.node_id))
+
+
+class WordsTests(PeersTestCase):
+    """Released nodes look for these words in the error of a hello, and send nothing else to tell the cases apart."""
+
+    def rejection(self, node: Node, **hello: str) -> str:
+        stranger, _ = stranger_at(self.network, node)
+        stranger.write(hello_bytes(to="", **hello))
+        self.network.flush()
+        [box] = stranger.boxes
+        self.assertEqual(b"WrongPeer", box[b"_error_code"])
+        return box[b"_error_description"].decode()
+
+    def test_the_words_for_the_same_id_never_change(self) -> None:
+        same, passive = "both nodes have the id 'n1'", "; the process at this address has not taken part in the cluster yet"
+        one, _ = self.network.pair()
+        self.assertRegex(self.rejection(one, node_id="n1"), f"^{same}.*{passive}$")
+        one.transport.send(Envelope("n1", "n2", RequestVoteResponse(2, True)))
+        self.assertIn(same, self.rejection(one, node_id="n1"))
+        self.assertNotIn(passive, self.rejection(one, node_id="n1"))
+
+    def test_the_words_for_another_cluster_never_change(self) -> None:
+        rejection = self.rejection(self.network.node("n1"), cluster_id="c2")
+        self.assertIn("the node at this address does not belong to cluster", rejection)
