@@ -15,7 +15,8 @@ from hraft.raft.node import RaftNode
 from hraft.raft.types import Envelope, InstallSnapshot, Role, Snapshot
 from hraft.storage.snapshots import ReceivedSnapshot, SnapshotFile
 
-#: A chunk without a response is sent again after this time, and the transfer is given up after the second one.
+#: A chunk that has arrived or was lost is sent again after this time without a response. The transfer is given up after the
+#: second time without progress.
 SNAPSHOT_RESEND_SECONDS = 0.5
 SNAPSHOT_TRANSFER_TIMEOUT_SECONDS = 30.0
 
@@ -33,7 +34,8 @@ class _Sending:
         self.is_over = False
         #: Why it failed. This is reported to the Raft core after a delay, so that a broken file is not read in a tight loop.
         self.failed_reason = ""
-        self.sent_at = self.progressed_at = now
+        #: The pause before the next attempt counts from `waits_from`.
+        self.waits_from = self.progressed_at = now
 
     @property
     def is_delivered(self) -> bool:
@@ -45,7 +47,7 @@ class SnapshotSender:
     """(leader) The transfers to followers, one chunk at a time to each.
 
         open --> send chunk --response--> read next --> ... --> whole file sent --> wait until the follower has installed it
-                  ^--no response within SNAPSHOT_RESEND_SECONDS--'
+                  ^--no longer on its way, and no response within SNAPSHOT_RESEND_SECONDS--'
 
     A transfer fails after SNAPSHOT_TRANSFER_TIMEOUT_SECONDS without progress, a refusal, or if the file cannot be read. After the
     last chunk, an empty chunk is repeated, since the follower's response may get lost. The file stays open, so that compaction
@@ -114,7 +116,7 @@ class SnapshotSender:
         if node.role is not Role.LEADER or node.current_term != sending.term or not node.configuration.is_member(sending.peer):
             self._end(sending)
         elif sending.failed_reason:
-            if now - sending.sent_at >= SNAPSHOT_RESEND_SECONDS:
+            if now - sending.waits_from >= SNAPSHOT_RESEND_SECONDS:
                 self._end(sending)
                 node.snapshot_failed(sending.peer)
                 self._wake()
@@ -122,7 +124,9 @@ class SnapshotSender:
             self._fail(sending, f"no progress for {SNAPSHOT_TRANSFER_TIMEOUT_SECONDS:g} s")
         elif sending.is_delivered and self._has_installed(sending):
             self._end(sending)
-        elif sending.chunk is not None and not sending.is_reading and now - sending.sent_at >= SNAPSHOT_RESEND_SECONDS:
+        elif self._transport.is_carrying_chunk(sending.peer):
+            sending.waits_from = now
+        elif sending.chunk is not None and not sending.is_reading and now - sending.waits_from >= SNAPSHOT_RESEND_SECONDS:
             self._send(sending, sending.chunk)
 
     def _has_installed(self, sending: _Sending) -> bool:
@@ -158,7 +162,7 @@ class SnapshotSender:
 
     def _send(self, sending: _Sending, chunk: SnapshotChunk) -> None:
         sending.chunk = chunk
-        sending.sent_at = self._clock.seconds()
+        sending.waits_from = self._clock.seconds()
         self._transport.send_chunk(ChunkEnvelope(self._node_id, sending.peer, chunk))
 
     def _unreadable(self, failure: Failure, sending: _Sending) -> None:
@@ -168,7 +172,7 @@ class SnapshotSender:
     def _fail(self, sending: _Sending, reason: str) -> None:
         self._events.snapshot_not_sent(sending.peer, reason)
         sending.failed_reason = reason
-        sending.sent_at = self._clock.seconds()
+        sending.waits_from = self._clock.seconds()
 
     def _end(self, sending: _Sending) -> None:
         sending.is_over = True
@@ -194,13 +198,9 @@ class _Receiving:
         self.heard_at = now
 
     def is_of(self, sender: str, chunk: SnapshotChunk) -> bool:
-        """Return whether a chunk belongs to this transfer."""
-        return (self.sender, self.term, self.snapshot.id, self.total_bytes) == (
-            sender,
-            chunk.term,
-            chunk.snapshot.id,
-            chunk.total_bytes,
-        )
+        """Return whether a chunk belongs to this transfer. A leader that was elected again continues with the same file."""
+        is_same_file = (self.sender, self.snapshot.id, self.total_bytes) == (sender, chunk.snapshot.id, chunk.total_bytes)
+        return is_same_file and chunk.term >= self.term
 
 
 class SnapshotReceiver:
@@ -208,7 +208,7 @@ class SnapshotReceiver:
 
         chunk at 0 --> create a file --> append chunks --> complete --> pass an InstallSnapshot to the Raft core
 
-    A chunk of a later term or of another snapshot starts a new transfer. Any other chunk that is out of order is answered with
+    A chunk of another leader or of another snapshot starts a new transfer. Any other chunk that is out of order is answered with
     the offset that is needed (S8, S9).
     """
 
@@ -251,7 +251,7 @@ class SnapshotReceiver:
                 return
             self._begin(sender, chunk)
             return
-        receiving.heard_at = self._clock.seconds()
+        receiving.term, receiving.heard_at = chunk.term, self._clock.seconds()
         if receiving.is_busy:
             return
         if chunk.offset != receiving.next_offset or not chunk.data:

@@ -49,6 +49,11 @@ class BoxParser:
         self._box: dict[bytes, bytes] = {}
         self._box_bytes = 0
 
+    @property
+    def is_within_box(self) -> bool:
+        """Whether the data so far ends with an incomplete box."""
+        return bool(self._box_bytes or self._rest)
+
     def feed(self, data: bytes) -> Iterator[dict[bytes, bytes]]:
         """Yield all boxes that are complete. Raises BadMessage if the stream is invalid; do not call it again after that."""
         buffer = self._rest + data if self._rest else data

@@ -52,6 +52,16 @@ def on_append_entries(state: RaftState, leader: str, request: AppendEntries) -> 
     _accept(state, leader, request, last_sent_index)
 
 
+def on_message_arriving(state: RaftState, sender: str) -> None:
+    """Take a part of a message from the leader for the heartbeat that waits behind it, and respond to that."""
+    is_heartbeat_late = state.ticks_since_leader > state.settings.heartbeat_interval_ticks
+    if sender == state.leader_id and is_heartbeat_late and not state.contradicted_index:
+        _follow(state, sender)
+        # Every log contains the position before the first entry, and the response confirms no entry and no read.
+        heartbeat = AppendEntries(state.term, prev_log_index=0, prev_log_term=0, entries=(), leader_commit=0)
+        _accept(state, sender, heartbeat, last_sent_index=0)
+
+
 def _check(state: RaftState, request: AppendEntries) -> None:
     """Raise BadMessage for a request that no correct leader sends, so that the rest can rely on it (L15, L16)."""
     index, term = request.prev_log_index, request.prev_log_term

@@ -8,6 +8,7 @@ from hraft.raft.codec import new_entry
 from hraft.raft.progress import CatchUp, Progress, ProgressState
 from hraft.raft.state import Leadership, RaftState, Transfer
 from hraft.raft.types import (
+    PROBE_BYTES,
     AppendEntries,
     AppendEntriesResponse,
     Configuration,
@@ -141,6 +142,8 @@ def _send_entries(state: RaftState, leadership: Leadership, peer: str, progress:
     # A probe is sent even if there are no entries.
     while (progress.next_index <= log.last_index or progress.state is ProgressState.PROBE) and not progress.is_paused:
         entries = log.slice(progress.next_index, settings.append_entries_count, settings.append_bytes)
+        if progress.state is ProgressState.PROBE and size_of(entries) > PROBE_BYTES:
+            entries = ()  # On a slow link, the copies of a large probe would queue up faster than they arrive.
         _send_append_entries(state, leadership, peer, progress.next_index - 1, entries)
         progress.sent(progress.next_index - 1 + len(entries), size_of(entries), state.commit_index)
 
@@ -195,6 +198,8 @@ def on_append_entries_response(state: RaftState, peer: str, response: AppendEntr
     if response.read_round < progress.first_read_round:
         return
     progress.is_behind = response.is_behind
+    if response.prev_log_index == 0 and response.last_log_index == progress.match_index:
+        progress.ticks_without_progress = 0  # A message is arriving, and all before is persisted: only the link is slow.
     # A voter's log is never empty, and no log ends before what it has acknowledged. Otherwise that disk has lost entries
     # (D19, D20). A delayed response can look the same. It was delayed if its request is older than what the
     # follower has acknowledged since; otherwise the next response corrects it.

@@ -184,6 +184,17 @@ class RaftNode:
         """
         self.state.is_behind = is_behind
 
+    def message_arriving(self, sender: str) -> None:
+        """Record that a part of a message has arrived. That is contact: on a slow link, heartbeats or responses wait behind it.
+
+        It confirms no read and no lease, because it does not show when it was sent.
+        """
+        state = self.state
+        if state.leadership is None:
+            follower.on_message_arriving(state, sender)
+        elif sender in state.leadership.progress:
+            state.leadership.progress[sender].ticks_since_contact = 0
+
     def leader_disconnected(self) -> None:
         """(follower) Record that there is no connection to the leader, so that the election begins sooner."""
         if self.state.role is Role.FOLLOWER:
@@ -406,7 +417,7 @@ class RaftNode:
         """
         log, leadership = self.state.log, self.state.leadership
         followers = () if leadership is None else leadership.progress.values()
-        needed = [progress.needed_index(log.last_index) for progress in followers]
+        needed = [progress.needed_index(log.first_index, log.last_index) for progress in followers]
         lowest_index = max(log.first_index, snapshot_index + 1 - entries_count)
         for index in sorted(index for index in needed if index is not None and lowest_index <= index <= snapshot_index):
             if size_of(log.between(index, snapshot_index)) <= size_bytes:

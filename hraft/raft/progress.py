@@ -71,7 +71,7 @@ class Progress:
         #: Time since the snapshot transfer last made progress.
         self.snapshot_ticks = 0
         self.ticks_since_contact = 0
-        #: How long it has acknowledged no entry that it was sent. It may answer heartbeats even if its disk is full.
+        #: How long it has acknowledged no entry that it has received. It may answer heartbeats even if its disk is full.
         self.ticks_without_progress = 0
         self.sent_commit_index = 0
         #: Responses to earlier read rounds are ignored, because the learner has lost its log since.
@@ -103,8 +103,8 @@ class Progress:
         """Whether it has responded within an election timeout, and its log is whole."""
         return self.ticks_since_contact < self._settings.election_timeout_ticks and not self.is_wiped
 
-    def needed_index(self, last_index: int) -> int | None:
-        """Return the first entry that this follower needs from a log that ends at `last_index` in order to catch up.
+    def needed_index(self, first_index: int, last_index: int) -> int | None:
+        """Return the first entry that this follower needs from a log with these entries in order to catch up.
 
         None if it has been sent everything, does not respond, or persists nothing that it is sent.
         """
@@ -113,7 +113,9 @@ class Progress:
         is_stuck = not self.is_active or self.ticks_without_progress >= self._settings.election_timeout_ticks
         if is_stuck or self.next_index > last_index:
             return None
-        return self.next_index if self.state is ProgressState.PROBE else self.match_index + 1
+        if self.state is ProgressState.PROBE or self.match_index + 1 < first_index:
+            return self.next_index  # Entries that were compacted on their way will still arrive.
+        return self.match_index + 1
 
     @property
     def reason_not_to_lead(self) -> str | None:

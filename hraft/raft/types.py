@@ -14,6 +14,8 @@ from hraft.errors import ChangeRefused
 #: Of one AppendEntries message.
 APPEND_BYTES = 512 * 1024
 APPEND_ENTRIES_COUNT = 2048
+#: Of the entries in a probe, which is repeated with each heartbeat, and may be refused.
+PROBE_BYTES = 1024
 #: Sent to one follower and not yet acknowledged.
 INFLIGHT_MESSAGES_COUNT = 64
 INFLIGHT_BYTES = 8 * 1024 * 1024

@@ -124,6 +124,14 @@ class ReceivingTests(SynchronousTestCase):
         self.assertEqual([0, 4], self.take(chunk(4, b"4567", term=4), chunk(0, b"0123", term=4), sender="node2"))
         self.assertEqual([True, False], [writer.is_aborted for writer in self.writers])
 
+    def test_a_leader_that_is_elected_again_continues(self) -> None:
+        """On a slow link, a transfer can take longer than a term."""
+        self.take(chunk(0, b"0123"))
+        self.node.current_term = 4
+        self.assertEqual([4, 8, 10], self.take(chunk(0, b"0123", term=4), chunk(4, b"4567", term=4), chunk(8, b"89", term=4)))
+        self.assertEqual([FILE], [writer.data for writer in self.writers])
+        self.assertEqual([Envelope("node1", "node0", InstallSnapshot(4, snapshot_at(5)))], self.arrived)
+
     def test_invalid_chunks_are_dropped(self) -> None:
         """Past the end, longer than agreed, of no length, of no entry: dropped before anything is opened."""
         odd = [

@@ -53,6 +53,7 @@ NAMES = (
     "entries arrived twice",
     "a leader committed ahead of its own disk",
     "a follower committed ahead of its own disk",
+    "data waited for a narrow link",
     # Snapshots.
     "a snapshot was taken",
     "a snapshot was installed",
@@ -293,6 +294,9 @@ class Marks(Observer):
             self.hit("a snapshot arrived while another one was being loaded")
 
     # --- requests --------------------------------------------------------------------------------
+
+    def part_received(self, node: SimulatedNode) -> None:
+        self.hit("data waited for a narrow link")
 
     def not_joined(self, node: SimulatedNode, error: BaseException) -> None:
         self.request_failed(error)

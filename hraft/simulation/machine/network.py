@@ -5,7 +5,7 @@ their encoding is not simulated.
 
     network = Network(clock, Random(7), Faults(loss_chance=0.1, delay_seconds=(0.001, 0.05)))
     transport = network.transport(identity, "node0:12000")
-    network.cut("node0", "node1")       # one direction; see also `partition` and `heal`
+    network.cut("node0", "node1")       # one direction; see also `partition`, `narrow` and `heal`
 
 As over TCP, requests (`call`) are not lost one by one: they fail when a process stops or a link is cut.
 """
@@ -31,6 +31,7 @@ from hraft.peers.interface import (
     Receivers,
 )
 from hraft.raft.types import Envelope
+from hraft.simulation.machine.narrow_link import NarrowLink, Waiting, size_on_link
 
 #: The ids of the sender and the receiver.
 Link = tuple[str, str]
@@ -61,6 +62,7 @@ class Network:
         self._clogged: dict[Link, list[Callable[[], None]]] = {}
         #: How much later than usual everything on a link arrives.
         self._delays_seconds: dict[Link, float] = {}
+        self._narrow: dict[Link, NarrowLink] = {}
         self._listening: dict[str, SimulatedTransport] = {}
 
     def transport(self, identity: PeerIdentity, address: str) -> SimulatedTransport:
@@ -109,8 +111,25 @@ class Network:
         if not self.is_reliable:
             self._delays_seconds[link] = seconds
 
+    def narrow(self, links: Iterable[Link], bytes_per_second: float) -> None:
+        """Give these links a bandwidth until `widen`. What is sent faster waits, and nothing is lost."""
+        if not self.is_reliable:
+            for link in links:
+                self._narrow.setdefault(link, NarrowLink(self.clock, bytes_per_second)).bytes_per_second = bytes_per_second
+
+    def widen(self, links: Iterable[Link]) -> None:
+        for link in links:
+            if link in self._narrow:
+                self._narrow.pop(link).flush()
+
+    @property
+    def crossed_bytes(self) -> int:
+        """How much has crossed the links that have a bandwidth now."""
+        return sum(link.crossed_bytes for link in self._narrow.values())
+
     def heal(self) -> None:
         """Restore all links."""
+        self.widen(list(self._narrow))
         self._delays_seconds.clear()
         self._cut.clear()
         for link in list(self._clogged):
@@ -139,8 +158,33 @@ class Network:
         if not self.lets_pass(envelope) or self._random.random() < self.faults.loss_chance:
             return
         copies_count = 2 if self._random.random() < self.faults.duplicate_chance else 1
+        is_bulk = isinstance(envelope, ChunkEnvelope)
         for _ in range(copies_count):
-            self.deliver_later(sender, to, lambda: to.receive(envelope))
+            self.transmit(sender, to, envelope.message, lambda: to.receive(envelope), is_bulk)
+
+    def transmit(
+        self,
+        sender: SimulatedTransport,
+        to: SimulatedTransport,
+        message: object,
+        deliver: Callable[[], None],
+        is_bulk: bool = False,
+    ) -> None:
+        """Like `deliver_later`, but after the time that the message needs if the link has a bandwidth."""
+        narrow = self._narrow.get((sender.node_id, to.node_id))
+        if narrow is None:
+            self.deliver_later(sender, to, deliver)
+            return
+        waiting = Waiting(
+            size_on_link(message),
+            is_connected=lambda: sender.is_listening and to.is_listening,
+            crossed=lambda: self.deliver_later(sender, to, deliver),
+            partly_crossed=lambda: self.deliver_later(sender, to, lambda: to.receive_part(sender.node_id)),
+        )
+        narrow.add(waiting, is_bulk)
+
+    def is_carrying_chunk(self, link: Link) -> bool:
+        return link in self._narrow and bool(self._narrow[link].bulk)
 
     def deliver_later(self, sender: SimulatedTransport, to: SimulatedTransport, deliver: Callable[[], None]) -> None:
         """Call `deliver` after a random delay, unless the link is cut or one of the processes has stopped by then."""
@@ -204,6 +248,9 @@ class SimulatedTransport:
 
     def send_chunk(self, envelope: ChunkEnvelope) -> None:
         self._send(envelope)
+
+    def is_carrying_chunk(self, peer: str) -> bool:
+        return self._network.is_carrying_chunk((self.node_id, peer))
 
     def call(self, to: str, request: PeerRequest[Any]) -> Deferred[Any]:
         return _PendingRequest(self._network, self, to, request).response
@@ -276,6 +323,11 @@ class SimulatedTransport:
         else:
             self._receivers.chunk(envelope)
 
+    def receive_part(self, sender: str) -> None:
+        """Pass on that data has arrived, and that more is on its way."""
+        assert self._receivers is not None
+        self._receivers.arriving(sender)
+
     def receive_request(self, sender: str, request: PeerRequest[Any]) -> Deferred[Any]:
         assert self._receivers is not None
         return self._receivers.request(sender, request)
@@ -317,7 +369,7 @@ class _PendingRequest:
             return
         sender._requests[self] = None
         self._timeout = network.clock.callLater(FORWARD_TIMEOUT_SECONDS, self.lose, "no response in time")
-        network.deliver_later(sender, other, lambda: self._arrived(other))
+        network.transmit(sender, other, request, lambda: self._arrived(other))
 
     def lose(self, reason: str) -> None:
         """Fail with the error for a request that was sent and will not be answered."""
@@ -325,7 +377,7 @@ class _PendingRequest:
 
     def _arrived(self, other: SimulatedTransport) -> None:
         def respond(result: Any) -> None:
-            self._network.deliver_later(other, self._sender, lambda: self._finish(result))
+            self._network.transmit(other, self._sender, result, lambda: self._finish(result))
 
         other.receive_request(self._sender.node_id, self._request).addBoth(respond)
 

@@ -81,6 +81,9 @@ class Observer:
     def message_received(self, node: SimulatedNode, envelope: Envelope | ChunkEnvelope) -> None:
         """A message has arrived. The node has not handled it yet."""
 
+    def part_received(self, node: SimulatedNode) -> None:
+        """Data has arrived over a narrow link, and more waits there."""
+
     def applied(self, node: SimulatedNode, index: int, command: bytes, result: Any) -> None:
         """A node has applied an entry to its state machine."""
 
@@ -542,6 +545,14 @@ class ObservedTransport(SimulatedTransport):
         self._node.world.trace.message_delivered(envelope)
         self._node.world.announce(Observer.message_received, self._node, envelope)
         super().receive(envelope)
+
+    def receive_part(self, sender: str) -> None:
+        if self._process.is_unresponsive:
+            self._process.callLater(0, self.receive_part, sender)
+            return
+        self._process.take_part()
+        self._node.world.announce(Observer.part_received, self._node)
+        super().receive_part(sender)
 
     def receive_request(self, sender: str, request: PeerRequest[Any]) -> Deferred[Any]:
         if not self._process.is_unresponsive:

@@ -25,6 +25,7 @@ FAULT_KINDS = (
     "failing_links",
     "swizzle",
     "slow_links",
+    "narrow_links",
     "crash",
     "crash_leader",
     "crash_after_save",

@@ -140,6 +140,16 @@ def slow_links(world: CheckedWorld, random: Random) -> None:
             world.clock.schedule(step * step_seconds, None, world.network.delay, ((other, name), delay_seconds))
 
 
+def narrow_links(world: CheckedWorld, random: Random) -> None:
+    """Give the links of one node so little bandwidth that a large entry or a chunk needs many election timeouts."""
+    name = random.choice(list(world.nodes))
+    links = links_between([name], [other for other in world.nodes if other != name])
+    bytes_per_second = random.choice((4_000, 16_000, 64_000))
+    world.trace.record("the links of %s carry %s bytes per second", name, bytes_per_second)
+    world.network.narrow(links, bytes_per_second)
+    world.clock.schedule(random.uniform(2.0, 20.0), None, world.network.widen, (links,))
+
+
 def _change_links(world: CheckedWorld, name: str, change: Callable[[Link], None]) -> None:
     for link in links_between([name], [other for other in world.nodes if other != name]):
         change(link)

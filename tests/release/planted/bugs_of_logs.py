@@ -172,6 +172,14 @@ LOG = (
         "    if progress.next_index <= log.base.index and not progress.is_paused:\n",
     ),
     bug(
+        "L17d",
+        "large entries are repeated with each probe",
+        "raft/leader",
+        " and size_of(entries) > PROBE_BYTES:",
+        " and False:",
+        unseen=_SMALL,
+    ),
+    bug(
         "L18",
         "the number of uncommitted entries has no limit",
         "raft/node",

@@ -292,6 +292,14 @@ SNAPSHOTS_ON_THE_WAY = (
         "False",
     ),
     bug(
+        "S8e",
+        "a chunk is repeated while its connection still carries it",
+        "node/snapshot_transfer",
+        "self._transport.is_carrying_chunk(sending.peer)",
+        "False",
+        unseen="only more network traffic",
+    ),
+    bug(
         "S9b",
         "a lost chunk is not repeated",
         "node/snapshot_transfer",

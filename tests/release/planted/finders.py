@@ -34,6 +34,7 @@ TESTS = {
         "node",
         "slow/simulation/test_corruption_check.py",
         "slow/simulation/test_membership_removal.py",
+        "slow/simulation/test_narrow_links.py",
         "slow/simulation/test_snapshot_transfer.py",
         "slow/simulation/test_scenarios_reads.py",
         "slow/faults/test_missing_files.py",

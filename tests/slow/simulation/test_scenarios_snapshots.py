@@ -96,6 +96,7 @@ class SnapshotTests(TestCase):
         self.assertEqual(b"w", cluster.read(alone).get(b"key14").value)
 
     @pytest.mark.scenario("S4")
+    @mock.patch("hraft.raft.leader.PROBE_BYTES", 10_000)
     def test_snapshot_keeps_the_entries_that_follow_it(self) -> None:
         """The answer to a probe is lost, so the leader sends a snapshot to a follower that has all its entries, and more."""
         cluster = self.cluster()

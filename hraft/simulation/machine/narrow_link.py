@@ -1,0 +1,85 @@
+"""A simulated link with a bandwidth: its connections queue what they are given, and take turns to send parts of it."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from twisted.internet.interfaces import IReactorTime
+
+from hraft.peers.interface import ForwardedResult, ForwardProposal, SnapshotChunk
+from hraft.raft.types import AppendEntries, size_of
+
+#: About the size of the names and numbers in a message.
+_FIELDS_BYTES = 150
+#: The longest turn of a connection.
+_TURN_SECONDS = 0.05
+
+
+def size_on_link(message: object) -> int:
+    """Return about how many bytes a message, a request or a response has."""
+    match message:
+        case AppendEntries():
+            return _FIELDS_BYTES + size_of(message.entries)
+        case SnapshotChunk(data=data) | ForwardProposal(command=data) | ForwardedResult(result=data):
+            return _FIELDS_BYTES + len(data)
+    return _FIELDS_BYTES
+
+
+@dataclass(slots=True)
+class Waiting:
+    """A message that has not crossed the link yet."""
+
+    left_bytes: int
+    #: Returns whether both processes still run. Otherwise the message is lost with their connection.
+    is_connected: Callable[[], bool]
+    crossed: Callable[[], None]
+    #: Called after each turn that leaves data in the queue of this connection.
+    partly_crossed: Callable[[], None]
+
+
+class NarrowLink:
+    """One direction between two nodes, with the connection for messages and that for snapshots."""
+
+    def __init__(self, clock: IReactorTime, bytes_per_second: float) -> None:
+        self.bytes_per_second = bytes_per_second
+        self.crossed_bytes = 0
+        self.messages: deque[Waiting] = deque()
+        self.bulk: deque[Waiting] = deque()
+        self._clock = clock
+        self._is_busy = False
+
+    def add(self, waiting: Waiting, is_bulk: bool) -> None:
+        queue = self.bulk if is_bulk else self.messages
+        queue.append(waiting)
+        if not self._is_busy:
+            self._begin_turn(queue)
+
+    def flush(self) -> None:
+        """Let everything cross at once."""
+        for queue in (self.messages, self.bulk):
+            while queue:
+                queue.popleft().crossed()
+
+    def _begin_turn(self, queue: deque[Waiting]) -> None:
+        self._is_busy = True
+        size_bytes = min(queue[0].left_bytes, max(1, int(self.bytes_per_second * _TURN_SECONDS)))
+        self._clock.callLater(size_bytes / self.bytes_per_second, self._end_turn, queue, size_bytes)
+
+    def _end_turn(self, queue: deque[Waiting], size_bytes: int) -> None:
+        self._is_busy = False
+        if queue:  # Unless it was flushed.
+            self.crossed_bytes += size_bytes
+            queue[0].left_bytes -= size_bytes
+            if queue[0].left_bytes == 0:
+                queue.popleft().crossed()
+            if queue:
+                queue[0].partly_crossed()
+        other = self.messages if queue is self.bulk else self.bulk
+        for candidate in (other, queue):
+            while candidate and not candidate[0].is_connected():
+                candidate.popleft()
+            if candidate:
+                self._begin_turn(candidate)
+                return
