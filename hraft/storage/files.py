@@ -40,6 +40,9 @@ _log = Logger()
 class OutOfDescriptors(StorageFull):
     """No more files can be opened. The disk works, nothing was changed, and the same call may be repeated."""
 
+    def __init__(self, error: OSError) -> None:
+        super().__init__(f"no more files can be opened: {error}; raise the limit of open files (docs/operating.md#open-files)")
+
 
 class File(Protocol):
     """An open file that is read and written at given byte offsets."""
@@ -364,12 +367,8 @@ def wait_for_descriptor(function: Callable[[], T]) -> T:
                 raise
             if not is_logged:
                 is_logged = True
-                _log.warn("waiting to go on with the disk: {reason}", reason=_lack_of_descriptors(error))
+                _log.warn("waiting to go on with the disk: {reason}", reason=str(OutOfDescriptors(error)))
         time.sleep(DESCRIPTOR_RETRY_SECONDS)
-
-
-def _lack_of_descriptors(error: OSError) -> str:
-    return f"no more files can be opened: {error}; raise the limit of open files (docs/operating.md#open-files)"
 
 
 @contextmanager
@@ -443,7 +442,7 @@ class FailStop:
             if is_full(error):
                 raise StorageFull(f"the disk is full: {error}; free disk space, and the write is repeated") from error
             if is_out_of_descriptors(error):
-                raise OutOfDescriptors(_lack_of_descriptors(error)) from error
+                raise OutOfDescriptors(error) from error
             # An error of a read or a write has no file name.
             self._reason = str(error) if error.filename else f"{self._directory}: {error}"
             raise StorageFailed(f"the disk failed: {self._reason}") from error

@@ -18,7 +18,7 @@ from zlib import crc32
 import pytest
 from msgspec.structs import replace
 
-from hraft.errors import DirectoryUnusable, FormatUnknown, LogCorrupted, StorageFailed
+from hraft.errors import DirectoryUnusable, FormatUnknown, LogCorrupted, StorageFailed, StorageFull
 from hraft.operating_system.files import HAS_MODES
 from hraft.simulation.machine.disk import PowerCut, SimulatedDisk
 from hraft.storage.directory import DataDirectory, Identity, read_identity, write_identity
@@ -249,3 +249,8 @@ class IdentityTests(TestCase):
         disk = SimulatedDisk(fault=FaultAt(5, problem=5))
         with self.assertRaisesRegex(StorageFailed, "fsync of the directory"):
             write_identity(disk, "node", WHO)
+
+
+def test_a_lack_of_descriptors_does_not_hide_the_mark_of_a_copy(tmp_path):
+    with patch("builtins.open", side_effect=OSError(errno.EMFILE, "Too many open files")), pytest.raises(StorageFull):
+        DataDirectory(str(tmp_path)).mark()
