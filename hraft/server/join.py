@@ -57,10 +57,10 @@ class ClusterJoin:
 
     # --- becoming a member -----------------------------------------------------------------------
 
-    async def become_member(self) -> None:
-        """Send join requests if the node is not a member yet. Otherwise check that --join leads to the same cluster.
+    async def become_member(self, serving: Deferred[None]) -> None:
+        """Send join requests if the node is not a member yet. Otherwise ask --join where the members are.
 
-        Raises ChangeRefused or WrongPeer.
+        `serving` fires when no other cluster keeps the node from serving. Raises ChangeRefused or WrongPeer.
         """
         node, client = self._node, self._client
         if client is None or node.removal is not None:
@@ -69,7 +69,7 @@ class ClusterJoin:
         configuration = node.status().configuration
         is_replica = self._is_learner and node.node_id in configuration.replicas
         if not node.has_empty_log and (node.node_id in configuration.voters or is_replica):
-            await self._check_members(client)
+            await self._check_members(client, serving)
             return
         is_learner = not node.has_empty_log and configuration.is_member(node.node_id)
         if not is_learner:
@@ -81,19 +81,11 @@ class ClusterJoin:
             while not member.called and self._clock.seconds() < deadline:
                 await deferLater(self._clock, SECONDS_BETWEEN_LOOKS)
 
-    async def _check_members(self, client: JoinClient) -> None:
-        """Ask the nodes at --join for the members' addresses.
-
-        Raises WrongPeer if they belong to a different cluster, and this node is the only voter of its own: --join was forgotten
-        at its first start, or a backup was restored on every node. With more voters, its log is the better witness.
-        """
+    async def _check_members(self, client: JoinClient, serving: Deferred[None]) -> None:
+        """Ask the nodes at --join for the members' addresses, and warn if they are not those of this cluster."""
         node = self._node
         found = await client.find_members(node.cluster_id)
-        if found.other_clusters and not found.is_ours and tuple(node.status().configuration.voters) == (node.node_id,):
-            raise WrongPeer(
-                f"{found.other_clusters}, but the data directory of this node belongs to cluster {node.cluster_id}; to continue "
-                "with that cluster, correct or omit --join; to join the other one, use an empty data directory and a new --id"
-            )
+        await serving
         if found.other_clusters or not found.is_ours:
             _log.warn(
                 "{node}: continuing as a member of cluster {cluster}; could not check --join: {reasons}",

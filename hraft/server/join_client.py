@@ -7,6 +7,7 @@ errors raise ChangeRefused, or WrongPeer for a different cluster.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
 from typing import Any, Final, TypeVar
 from urllib.parse import quote
 
@@ -19,11 +20,13 @@ from twisted.logger import Logger
 from hraft.client.routing.caller import Caller
 from hraft.client.wire.messages import Request, problem_document
 from hraft.errors import ChangeRefused, WrongPeer
+from hraft.http.messages import cluster_name
 from hraft.limits import JOIN_TIMEOUT_SECONDS
 from hraft.member_names import name_of
 from hraft.net.addresses import Address, url_of
 from hraft.net.tls import explain_error
 from hraft.server.bootstrap import Bootstrap, Decision, DiscoveryReply
+from hraft.web.admin.cluster import ClusterClaim
 
 T = TypeVar("T")
 
@@ -50,6 +53,8 @@ class JoinResponse(msgspec.Struct, frozen=True):
 
     code: int
     body: dict[str, Any]
+    #: The header X-Hraft-Cluster.
+    cluster: str = ""
 
     @property
     def reason(self) -> str:
@@ -93,13 +98,15 @@ class JoinClient:
         raft_address: str,
         is_learner: bool = False,
         answers: dict[str, str] | None = None,
+        ask_without_login: Ask | None = None,
     ) -> None:
         """`answers` receives the last response of each target by its address, for the dashboard."""
         #: The id of this node in Raft. `choose_id` sets it.
         self.member_id = node_id
         self._clock = clock
         self._ask = ask
-        self._targets = targets
+        self._ask_without_login = ask_without_login or ask
+        self.targets = targets
         self._name = name_of(node_id)
         self._raft_address = raft_address
         #: Sent only by learners, so that members of an earlier release accept requests of all other nodes.
@@ -139,7 +146,7 @@ class JoinClient:
         reported_by_others: dict[str, str] = {}
         reported_by_itself: dict[str, str] = {}
         others, problems = [], []
-        for target, answer in zip(self._targets, answers, strict=True):
+        for target, answer in zip(self.targets, answers, strict=True):
             found = answer.body.get("cluster_id")
             me = _member(answer.body.get("me"))
             if answer.code != 200 or not isinstance(found, str) or not found:
@@ -151,6 +158,27 @@ class JoinClient:
                 reported_by_others.update(filter(None, map(_member, voters if isinstance(voters, list) else [])))
                 reported_by_itself[me[0]] = me[1]
         return Found({**reported_by_others, **reported_by_itself}, bool(reported_by_itself), ", ".join(others), tuple(problems))
+
+    async def claim_of(self, target: Address) -> ClusterClaim | None:
+        """Return the claim of a target; None if it does not respond, or has no cluster. Fails only with CancelledError."""
+        try:
+            # An outdated address is asked for ever, and may have another owner by then. So it gets no credentials.
+            answer = await self._answer(target, "/v1/discovery", None, self._ask_without_login)
+        except _TemporaryError:
+            return None
+        with suppress(msgspec.ValidationError):
+            return msgspec.convert(answer.body.get("claim"), ClusterClaim)
+        # An earlier release, or a node that is too full to answer, still names its cluster.
+        if answer.cluster and answer.body.get("code") != "stopping":
+            return ClusterClaim(answer.cluster)
+        if answer.body.get("is_member") is True and (cluster_id := await self.cluster_id_at(target)):  # hraft 0.1
+            return ClusterClaim(cluster_name(cluster_id).decode())
+        return None
+
+    async def cluster_id_at(self, target: Address) -> str:
+        """Return the cluster id of a target; empty if it does not tell that. Fails only with CancelledError."""
+        cluster_id = (await self._status_of(target)).body.get("cluster_id")
+        return cluster_id[:64] if isinstance(cluster_id, str) else ""
 
     async def _status_of(self, target: Address) -> JoinResponse:
         try:
@@ -168,7 +196,7 @@ class JoinClient:
                 return decision
             if self._clock.seconds() >= next_log_seconds:
                 next_log_seconds = self._clock.seconds() + SECONDS_BETWEEN_WORDS
-                failed = [str(target) for target, reply in zip(self._targets, replies, strict=True) if reply is None]
+                failed = [str(target) for target, reply in zip(self.targets, replies, strict=True) if reply is None]
                 reason = "; ".join([bootstrap.reason, *(f"{target}: {self._answers[target]}" for target in failed)])
                 _log.info("{node}: waiting to start a new cluster: {reason}", node=self._name, reason=reason)
             await deferLater(self._clock, SECONDS_BETWEEN_ROUNDS)
@@ -220,9 +248,9 @@ class JoinClient:
             raise _TemporaryError("the response is not that of a hraft node")
         return cluster_id
 
-    async def _answer(self, target: Address, path: str, request: dict[str, Any] | None) -> JoinResponse:
+    async def _answer(self, target: Address, path: str, request: dict[str, Any] | None, ask: Ask | None = None) -> JoinResponse:
         try:
-            answer = await self._ask(target, path, request)
+            answer = await (ask or self._ask)(target, path, request)
         except CancelledError:
             raise
         except Exception as error:  # network, HTTP or DNS errors
@@ -234,7 +262,7 @@ class JoinClient:
 
     async def _ask_all(self, ask_one: Callable[[Address], Coroutine[Deferred[Any], Any, T]]) -> list[T]:
         """Ask all targets at the same time. `ask_one` may raise only CancelledError."""
-        asking = [Deferred.fromCoroutine(ask_one(target)) for target in self._targets]
+        asking = [Deferred.fromCoroutine(ask_one(target)) for target in self.targets]
         try:
             return await gatherResults(asking, consumeErrors=True)
         except FirstError as error:
@@ -245,7 +273,7 @@ class JoinClient:
         pause_seconds = FIRST_PAUSE_SECONDS
         while True:
             reasons = []
-            for target in self._targets:
+            for target in self.targets:
                 try:
                     return await ask_one(target)
                 except _TemporaryError as error:
@@ -291,6 +319,6 @@ def ask_over_http(caller: Caller) -> Ask:
             # A Raft port replies with the address of the HTTP port.
             text = response.body[:_TEXT_BYTES].decode("utf-8", "replace")
             return JoinResponse(response.status, {"detail": " ".join(text.split())})
-        return JoinResponse(response.status, problem_document(response))
+        return JoinResponse(response.status, problem_document(response), response.headers.get("x-hraft-cluster", ""))
 
     return ask

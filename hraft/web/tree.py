@@ -13,7 +13,7 @@ from hraft.http.site import HttpSite
 from hraft.metrics import DiskCounters
 from hraft.node import NodeService
 from hraft.web.access_log import Observer
-from hraft.web.admin.cluster import ClusterApi, MemberApi
+from hraft.web.admin.cluster import ClusterApi, ClusterClaim, MemberApi
 from hraft.web.admin.health import HealthApi
 from hraft.web.admin.prometheus import Certificate, MetricsApi, Peers, Sources, Stalls
 from hraft.web.admin.revision import RevisionApi
@@ -52,6 +52,7 @@ def node_api(
     log_counts: Mapping[str, int] = MappingProxyType({}),
     certificates: Sequence[Certificate] = (),
     join_answers: Mapping[str, str] = MappingProxyType({}),
+    claim: Callable[[], ClusterClaim] | None = None,
     observers: list[Observer] | None = None,
     extensions: Callable[[Hub], Sequence[Any]] = lambda hub: (),
     http2: Callable[[Api, Hub], Application | None] = lambda api, hub: None,
@@ -62,6 +63,7 @@ def node_api(
     `forward`: followers forward writes to /key to the leader, as they always do under /v1.
     `backups`: returns the status of scheduled backups.
     `join_answers`: the last response of each node at --join, for the dashboard.
+    `claim`: returns what the node tells other clusters that have it in their --join.
     `observers`: are called for each request. The list can change at any time.
     `extensions`: returns more parts for the store, such as the API of etcd. It gets the hub of all watches.
     `http2`: returns what answers requests over HTTP/2, if anything. Like an extension, that can have `patterns`.
@@ -74,7 +76,7 @@ def node_api(
     observers = [] if observers is None else observers
     parts: list[Any] = [
         RequestsApi(clock, observers),
-        ClusterApi(backups, None if guard is None else guard.logins),
+        ClusterApi(backups, None if guard is None else guard.logins, claim),
         MemberApi(),
         UsersApi(None if guard is None else guard.logins),
         HealthApi(),

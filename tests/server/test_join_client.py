@@ -25,6 +25,7 @@ from hraft.client.routing.caller import Caller
 from hraft.client.routing.endpoints import EndpointList
 from hraft.client.routing.timeouts import Timeouts
 from hraft.errors import ChangeRefused, WrongPeer
+from hraft.http.messages import cluster_name
 from hraft.net.addresses import Address, parse_target
 from hraft.net.sockets import http_hint
 from hraft.server.join_client import (
@@ -37,6 +38,7 @@ from hraft.server.join_client import (
     JoinResponse,
     ask_over_http,
 )
+from hraft.web.admin.cluster import ClusterClaim
 
 N0, N1 = Address("n0", 11000), Address("n1", 11000)
 REFUSED = ConnectionRefusedError("Connection was refused by other side.")
@@ -66,6 +68,20 @@ class JoinClientTests(SynchronousTestCase):
         answers = self.answers.get((target, path), [REFUSED])
         answer = answers.pop(0) if len(answers) > 1 else answers[0]
         return fail(answer) if isinstance(answer, Exception) else succeed(answer)
+
+    def test_a_node_without_a_claim_is_known_by_the_name_of_its_cluster(self) -> None:
+        """Earlier releases send no claim, and a full node answers with an error. hraft 0.1 does not even send the name."""
+        self.answers[N0, "/status"] = [JoinResponse(200, {"cluster_id": "c"})]
+        for answer, expected in (
+            (JoinResponse(200, {"is_member": True}, "name"), ClusterClaim("name")),
+            (JoinResponse(503, {"code": "too_many_connections"}, "name"), ClusterClaim("name")),
+            (JoinResponse(200, {"is_member": True}), ClusterClaim(cluster_name("c").decode())),
+            (JoinResponse(503, {"code": "stopping"}, "name"), None),
+            (JoinResponse(200, {"is_member": False}), None),
+            (JoinResponse(200, {"claim": {"cluster": 1}}), None),
+        ):
+            self.answers[N0, "/v1/discovery"] = [answer]
+            self.assertEqual(expected, self.successResultOf(Deferred.fromCoroutine(self.admission.claim_of(N0))))
 
     def test_first_target_that_responds_is_joined(self) -> None:
         """The first one may be down."""

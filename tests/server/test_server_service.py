@@ -129,8 +129,8 @@ def test_stop_while_checking_join_is_no_failure(tmp_path: Path) -> None:
         service = HraftService(reactor, parse(*words, str(tmp_path / "data")), halt=halted.append)
         with patch("hraft.server.service.listen", return_value=SimpleNamespace(stop=lambda: succeed(None))):
             service.startService()
-        # The second time, it also looks whether the original of its data runs at its own address.
-        assert len(reactor.tcpClients) == 3 * bool(words)
+        # It asks each address for the members and for a claim, and looks whether the original of its data runs at its own.
+        assert len(reactor.tcpClients) == 5 * bool(words)
         assert (service._site.api is service._startup_api) == bool(words), "a write may go to a cluster that was not meant"
         service.stopService()
         reactor.pump([1.0] * 30)

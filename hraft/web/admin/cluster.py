@@ -307,12 +307,28 @@ def _members(addresses: Mapping[str, str]) -> list[dict[str, str]]:
 _JSON = headers_of(JSON)
 
 
+class ClusterClaim(msgspec.Struct, frozen=True):
+    """What decides which of two clusters serves (`hraft.server.rival_clusters`). Clusters are named as in X-Hraft-Cluster."""
+
+    cluster: str
+    #: Identifies the process. Empty if the node has only told the name of its cluster, as earlier releases do.
+    life: str = ""
+    voters_count: int = 0
+    is_voter: bool = False
+    has_leader: bool = True
+    #: The entries that were appended since the node began to serve clients; None until then.
+    entries_count: int | None = 0
+    #: The other clusters at the --join of the node.
+    rivals: list[str] = []
+
+
 class DiscoveryDocument(msgspec.Struct):
     """The status of a node that belongs to a cluster; other nodes add fields (`hraft.server.bootstrap`)."""
 
     node_id: str
     life: str = ""
     is_member: bool = True
+    claim: ClusterClaim | msgspec.UnsetType = msgspec.UNSET
 
 
 class ClusterApi:
@@ -320,8 +336,9 @@ class ClusterApi:
 
     app = Klein()
 
-    def __init__(self, backups: Callable[[], object], logins: Logins | None) -> None:
+    def __init__(self, backups: Callable[[], object], logins: Logins | None, claim: Callable[[], ClusterClaim] | None) -> None:
         """`backups` returns the status of scheduled backups. `logins` is None if authentication is off."""
+        self._claim = claim
         self._backups = backups
         self._logins = logins
 
@@ -349,7 +366,8 @@ class ClusterApi:
     def discovery(self, request: Request) -> Plan[Response]:
         """Report that this node belongs to a cluster, which other nodes can join."""
         NO_PARAMETERS.of(request)
-        return Call(lambda node: json_response(DiscoveryDocument(node.node_id)))
+        claim = msgspec.UNSET if self._claim is None else self._claim()
+        return Call(lambda node: json_response(DiscoveryDocument(node.node_id, claim=claim)))
 
     @app.route("/v1/cluster", methods=["GET"])
     @Endpoint(READER, "All members; the leader adds their progress", responses={200: ClusterDocument}, is_open_after_removal=True)
