@@ -88,11 +88,13 @@ class Process:
         return self._network.clock.callLater(seconds, lambda: self.is_running and function(*arguments, **keywords))
 
     def connectTCP(self, host, port, factory, timeout=30, bindAddress=None):
+        address = IPv4Address("TCP", host, port)
+
         def fail(reason):
             factory.clientConnectionFailed(None, Failure(reason))
 
         def connect():
-            if not self._network.connect(self, host, port, lambda: factory.buildProtocol(IPv4Address("TCP", host, port))):
+            if not self._network.connect(self, host, port, lambda: factory.buildProtocol(address)):
                 fail(error.ConnectionRefusedError())
 
         def stop():
@@ -103,7 +105,7 @@ class Process:
             pending = self.callLater(timeout, fail, error.TimeoutError())
         else:
             pending = self.callLater(_LATENCY_SECONDS, connect)
-        connector = SimpleNamespace(stopConnecting=stop)
+        connector = SimpleNamespace(stopConnecting=stop, getDestination=lambda: address)
         factory.startedConnecting(connector)
         return connector
 
