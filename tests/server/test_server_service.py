@@ -33,16 +33,19 @@ class ServiceTests(TestCase):
 
     @pytest.mark.scenario("M12")
     def test_removal_with_a_full_disk_is_no_failure(self) -> None:
-        """The next start is notified again."""
-        service = HraftService(DeafReactor(), parse(self.path))
+        """The node records it when the disk has room again."""
+        reactor = DeafReactor()
+        service = HraftService(reactor, parse(self.path))
+        service.running = 1
         directory = service._directory
         assert directory is not None
         directory.open(None)
         self.addCleanup(directory.close)
         with patch.object(LocalFileSystem, "create", side_effect=OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))):
             service._was_removed(17)
+            reactor.pump([1.0] * 3)
         self.assertIsNone(directory.removed_index)
-        service._was_removed(17)
+        reactor.advance(1.0)
         self.assertEqual(17, directory.removed_index)
 
     @pytest.mark.scenario("M16")
