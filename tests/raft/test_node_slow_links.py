@@ -32,6 +32,14 @@ def test_a_message_of_another_node_delays_no_election() -> None:
     assert Role.PRE_CANDIDATE is solo.node.role
 
 
+def test_a_follower_that_its_leader_has_contradicted_stays_silent() -> None:
+    """Otherwise it would count for check quorum (D25)."""
+    solo = Solo()
+    solo.hear("n2", heartbeat(2))
+    solo.node.check_read_index(read_index=0, commit_index=1)
+    assert [] == receive_slowly(solo, "n2")
+
+
 def test_a_leader_stays_while_a_message_of_a_follower_arrives_but_confirms_no_read() -> None:
     solo = Solo()
     solo.reign()
