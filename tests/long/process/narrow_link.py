@@ -85,12 +85,12 @@ def join(cluster: ProcessCluster, megabits: float, *options: str) -> dict[str, o
 
 def forward(cluster: ProcessCluster, megabits: float) -> dict[str, object]:
     """Large writes go through the second of two voters. Each has to cross the link twice."""
-    # A packet that the full queue drops stops its connection for longer than the default timeout.
-    cluster.start(2, "--election-timeout", "1000")
+    # A packet that the full queue drops can stop its connection for more than a second.
+    cluster.start(2, "--election-timeout", "2000")
     leader, [follower] = cluster.leader_and_followers()
     wait_until(lambda: put(follower, "first", "v"), "the follower forwards writes")
     term, link = term_of(leader), NarrowLink(megabits, leader, follower)
-    # Each takes three election timeouts in each direction.
+    # Each takes longer than that timeout in each direction.
     value = "v" * int(3 * link.bytes_per_second)
     are_done = [put(follower, f"large{number}", value) for number in range(3)]
     return counted(link, 2 * len(are_done) * len(value), all(are_done), term_of(leader) - term)
