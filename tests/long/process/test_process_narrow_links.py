@@ -22,6 +22,7 @@ TRIAL = (
 )
 
 
+@pytest.mark.scenario("S18")
 @needs_program("tc", "iproute2")
 @pytest.mark.parametrize(("situation", "megabits"), [("snapshot", 3), ("log", 3), ("forward", 1)])
 def test_data_crosses_a_narrow_link_about_once(situation: str, megabits: int, tmp_path: Path) -> None:

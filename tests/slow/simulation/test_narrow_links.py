@@ -51,6 +51,7 @@ def catch_up(cluster: Cluster, far: Member, size_bytes: int) -> None:
 
 
 @WAYS
+@pytest.mark.scenario("S18")
 @pytest.mark.parametrize("megabits", [1, 3])
 def test_a_node_joins_while_writes_go_on(policy: SnapshotPolicy, megabits: int) -> None:
     cluster = Cluster(snapshot_policy=policy).bootstrap(1)
