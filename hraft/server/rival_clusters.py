@@ -43,9 +43,10 @@ _log = Logger()
 
 
 def rank(claim: ClusterClaim) -> tuple[int, int, str, str]:
-    """Return what decides between rivals. More voters win, then a node that serves, then more entries."""
-    if claim.voters_count > 1:  # All members must come to the same result.
-        return claim.voters_count, 0, claim.cluster, ""
+    """Return what decides between rivals. More voters win. Of sole voters, one that serves wins, and then more entries."""
+    if claim.voters_count > 1:
+        # All members must come to the same result. A restore takes its indexes from the clock, so the later cluster wins.
+        return claim.voters_count, claim.last_index, claim.cluster, ""
     entries_count = -1 if claim.entries_count is None else claim.entries_count
     return claim.voters_count, entries_count, claim.cluster, claim.life
 
@@ -66,7 +67,7 @@ class RivalClusters:
         self._first_index: int | None = None
         #: The last outcome for each address: the claim of a rival, or None.
         self._claims: dict[Address, ClusterClaim | None] = {}
-        #: How messages refer to each rival, by its name.
+        #: How messages refer to each rival that was ever seen, by its name. A rival can go on without the node that was seen.
         self._descriptions: dict[str, str] = {}
         #: Since when a rival with a lower rank serves at an address.
         self._served_since_seconds: dict[Address, float] = {}
@@ -85,7 +86,8 @@ class RivalClusters:
             is_voter,
             self._node.can_reach_leader,
             entries_count,
-            sorted({claim.cluster for claim in self._claims.values() if claim is not None}),
+            status.last.index,
+            sorted(self._descriptions),
         )
 
     def note_serving(self) -> None:
@@ -204,8 +206,8 @@ class RivalClusters:
             )
         else:
             advice = (
-                "to continue with that cluster, correct or omit --join; to join the other one, use an empty data directory and "
-                "a new --id"
+                "to continue with that cluster, correct or omit --join, or stop the other node if it was started without --join "
+                "by mistake; to join the other one, use an empty data directory and a new --id"
             )
         if self._first_index is not None:
             advice += " (this node has served clients, so keep the directory: it may have writes that the other cluster lacks)"

@@ -318,7 +318,8 @@ class ClusterClaim(msgspec.Struct, frozen=True):
     has_leader: bool = True
     #: The entries that were appended since the node began to serve clients; None until then.
     entries_count: int | None = 0
-    #: The other clusters at the --join of the node.
+    last_index: int = 0
+    #: The other clusters that the node has seen at its --join.
     rivals: list[str] = []
 
 

@@ -142,6 +142,30 @@ def test_the_larger_of_two_clusters_with_several_voters_serves(network, start, l
     assert network.processes[host_of(larger)].is_running
 
 
+@pytest.mark.parametrize("seed", range(3))
+def test_a_restored_cluster_outlasts_an_old_one_of_the_same_size(old, tmp_path, seed):
+    """The new members are on other machines, and the old majority boots again."""
+    with Network(str(seed)) as network:
+        for numbers, letters in (((0, 3, 4), "R--"), ((1, 2), "oo")):
+            for number, letter in zip(numbers, letters, strict=True):
+                prepare(old, tmp_path / str(number), number, letter)
+                network.start(host_of(number), tmp_path / str(number), *join(0, 1, 2))
+            network.run(5.0)
+        assert len(network.writing_clusters(0.1)) == 1
+        assert [network.processes[host_of(number)].is_running for number in (0, 3, 4)] == [True] * 3
+
+
+def test_the_next_leader_gives_way_although_its_rival_saw_only_the_last_one(network, start):
+    founders = [0, 1, 0, 0, 1, 1, 1]
+    for number, founder in enumerate(founders):
+        cut(network, number, 1 - founder)
+        start(number, "R" if number == founder else "-", join(founder, 1 - founder))
+    network.run(8.0)
+    network.cuts.clear()
+    network.run(PATIENCE_SECONDS)
+    assert len(network.writing_clusters(0.1)) == 1
+
+
 @pytest.mark.parametrize("is_related", [True, False])
 def test_a_larger_cluster_at_an_outdated_address_stops_no_cluster_of_several_voters(network, start, is_related):
     """The related cluster does not have this one in its --join. The unrelated one has."""
