@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import msgspec
+from twisted.internet.defer import succeed
 
-from hraft.peers.connection import PEER_PING_INTERVAL_SECONDS, PEER_SILENCE_SECONDS
-from hraft.peers.interface import SNAPSHOT_CHUNK_BYTES, ChunkEnvelope, SnapshotChunk
+from hraft.peers.connection import PEER_LARGE_BYTES, PEER_PING_INTERVAL_SECONDS, PEER_SILENCE_SECONDS
+from hraft.peers.interface import SNAPSHOT_CHUNK_BYTES, ChunkEnvelope, ForwardedResult, ForwardProposal, SnapshotChunk
 from hraft.raft.codec import new_entry
 from hraft.raft.types import AppendEntries, Configuration, EntryKind, Envelope, Snapshot
 from tests.support.fake_network import Connection, PeersTestCase
@@ -109,3 +110,21 @@ class SlowLinkTests(PeersTestCase):
         self.one.transport.send(HEARTBEAT)
         self.network.flush()
         self.assertEqual([ENTRIES, HEARTBEAT, HEARTBEAT], self.two.messages)
+
+    def test_a_large_response_does_not_move_messages_to_its_connection(self) -> None:
+        """They would overtake the entries on the connection that this node has dialled."""
+        dialled = self.connect()
+        self.two.transport.set_peers({"n1": "n1:1"})
+        self.network.flush()
+        dialled.client_wire.is_stuck = True
+        self.one.transport.send(ENTRIES)
+        result = ForwardedResult(1, b'"%b"' % (b"x" * PEER_LARGE_BYTES))
+        self.one.answer = lambda sender, request: succeed(result)
+        asked = self.two.transport.call("n1", ForwardProposal(b"{}"))
+        self.network.flush()
+        self.assertEqual(result, self.successResultOf(asked))
+        self.one.transport.send(HEARTBEAT)
+        self.network.flush()
+        dialled.client_wire.is_stuck = False
+        self.network.flush()
+        self.assertEqual([ENTRIES, HEARTBEAT], self.two.messages)
