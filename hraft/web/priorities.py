@@ -17,6 +17,8 @@ PATTERNS: Final = Patterns(
     guests=(
         # A full node must not be restarted for being full, or vanish from the monitoring.
         rb"(?:GET|HEAD) /(?:livez|readyz|metrics|v1/status|v1/cluster)[ ?/]" + NOT_A_PROBE,
+        # Other nodes ask this to decide between two clusters.
+        rb"(?:GET|HEAD) /v1/discovery[ ?]",
         # An admin must be able to remove the user who has filled the node.
         rb"[A-Z]{3,6} /v1/users?[ ?/]",
     ),

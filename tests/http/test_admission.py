@@ -56,7 +56,7 @@ def test_a_full_node_serves_one_renewal_or_check_on_a_new_connection():
 
 
 @pytest.mark.parametrize("method", [b"GET", b"HEAD"])
-@pytest.mark.parametrize("path", [b"/livez", b"/readyz/quorum", b"/health", b"/v1/status", b"/v1/cluster"])
+@pytest.mark.parametrize("path", [b"/livez", b"/readyz/quorum", b"/health", b"/v1/status", b"/v1/cluster", b"/v1/discovery"])
 def test_a_full_node_gives_the_monitoring_the_same_status_as_one_with_room(path, method):
     request = READ.replace(b"GET /key/a", b"%b %b" % (method, path))
     guest, response = ask(FullNode(0, has_logins=False), request + READ)
