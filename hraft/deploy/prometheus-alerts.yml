@@ -49,7 +49,7 @@ groups:
         expr: hraft_alarm{kind="disk_full"} > 0
         labels: {severity: critical}
         annotations:
-          summary: "cluster {{ $labels.cluster }}: {{ $labels.instance }} has less free disk space than --disk-reserve-mib"
+          summary: "cluster {{ $labels.cluster }}: {{ $labels.instance }} has less free disk space than --disk-reserve-mib, or cannot open more files"
           runbook: docs/errors.md#disk_full
       - alert: HraftQuotaExceeded
         expr: hraft_alarm{kind="quota_exceeded"} > 0

@@ -45,7 +45,7 @@ BACKUP_FAILED: Final = "backup_failed"
 FOREIGN_MEMBER: Final = "foreign_member"
 #: What the operator should do about each kind. Each has an anchor of its name in docs/errors.md.
 ADVICE: Final[dict[AlarmKind, str]] = {
-    DISK_FULL: "free disk space on this node; writes are accepted again automatically",
+    DISK_FULL: "free disk space on this node, or raise its limit of open files; writes are accepted again automatically",
     QUOTA_EXCEEDED: (
         "find the largest prefixes with `hraft du` and delete keys, or restart the nodes one by one with more memory and a "
         "higher --quota-mib"
