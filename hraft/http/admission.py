@@ -30,7 +30,9 @@ GUESTS_COUNT = limits.HTTP_REFUSED_COUNT * 3 // 4
 #: Clients of gRPC come back at once after a visit, even without a call. After a refusal, they pause.
 GRPC_GUESTS_COUNT = GUESTS_COUNT // 2
 
-#: With logins, a guest that is no user gives way to another one after this time, which is enough for a handshake and a login.
+#: With logins, there are places for this many more guests, so that clients without a login cannot keep an admin out.
+SPARE_GUESTS_COUNT = limits.HTTP_REFUSED_COUNT // 8
+#: A guest in a spare place that is no user gives way to another one after this time.
 GUEST_GRACE_SECONDS = 0.5
 #: With logins, a client has this time for its handshake and its login, as long as other connections can give way.
 LOGIN_SECONDS = 2.0

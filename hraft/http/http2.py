@@ -362,10 +362,6 @@ class Http2Connection(protocol.Protocol):
         self._site.refused(self)
         self._close(ErrorCodes.NO_ERROR)
 
-    def abort(self) -> None:
-        """Close at once."""
-        self.transport.abortConnection()
-
     def _close(self, code: ErrorCodes | None) -> None:
         """Tell the client the reason and close. None: there is nothing to tell."""
         if self._is_closing:

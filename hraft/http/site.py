@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import islice
 from typing import Any
 
 from twisted.internet.defer import Deferred
@@ -20,6 +21,7 @@ from hraft.http.admission import (
     GUESTS_COUNT,
     HTTP_GRACE_SECONDS,
     NEW,
+    SPARE_GUESTS_COUNT,
     Admission,
     IdleConnections,
     Standing,
@@ -29,7 +31,7 @@ from hraft.http.http2 import PREFACE, Http2Connection
 from hraft.http.memory import MemoryBudget
 from hraft.http.problems import NOT_DONE, Problem, retry_later, stopping
 from hraft.http.turns import Renewals, Scheduler
-from hraft.net.sockets import ACCEPTED_CONNECTIONS_COUNT
+from hraft.net.sockets import ACCEPTED_CONNECTIONS_COUNT, close_now
 
 _WARNING_INTERVAL_SECONDS = 60.0
 
@@ -179,13 +181,16 @@ class HttpSite(ServerFactory):
         return connection is not None
 
     def _make_room_for_guest(self) -> bool:
-        """Return whether there is a place for a guest. With logins, refuse an earlier guest that is no user for that."""
-        if len(self._guests) < GUESTS_COUNT:
+        """Return whether there is a place for a guest. With logins, refuse a guest in a spare place that is no user for that.
+
+        The oldest GUESTS_COUNT guests are never replaced. Otherwise, a crowd with slow handshakes would replace one another
+        before any request has arrived.
+        """
+        spare_count = SPARE_GUESTS_COUNT if self.admission.has_logins else 0
+        if len(self._guests) < GUESTS_COUNT + spare_count:
             return True
-        if not self.admission.has_logins:
-            return False
         now = self.clock.seconds()
-        for guest, arrived_seconds in self._guests.items():
+        for guest, arrived_seconds in islice(self._guests.items(), GUESTS_COUNT, None):
             if now - arrived_seconds < GUEST_GRACE_SECONDS:
                 break
             if not guest.is_busy_for_user:
@@ -239,7 +244,8 @@ class HttpSite(ServerFactory):
             first = next(iter(self._refused))
             del self._refused[first]
             self._aborted.add(first)
-            first.abort()  # A graceful close lasts until the client reads, and with TLS until the client closes, too.
+            # A graceful close lasts until the client reads, and with TLS until the client closes, too.
+            close_now(first.transport)
 
     def _check_drained(self) -> None:
         if self._drained and not (self._connections or self._refused or self._guests):

@@ -19,6 +19,7 @@ from twisted.internet.endpoints import (
     serverFromString,
 )
 from twisted.internet.interfaces import IListeningPort, IProtocolFactory, IStreamClientEndpoint
+from twisted.internet.protocol import connectionDone
 from twisted.protocols.policies import ProtocolWrapper
 
 from hraft.errors import BadAddress, PortUnusable
@@ -228,6 +229,22 @@ def send(transport: Any, data: bytes) -> None:
             pass
     if data:
         transport.write(data)
+
+
+def close_now(transport: Any) -> None:
+    """Close a connection before the reactor polls again, whatever the other end does.
+
+    `abortConnection` resets it, so the other end may lose what was sent. That is avoided for plain TCP without pending data.
+    """
+    if (
+        isinstance(transport, _CONNECTIONS)
+        and transport.connected
+        and not (transport.disconnecting or transport.TLS or transport.dataBuffer or transport._tempDataBuffer)
+    ):
+        transport.stopReading()
+        transport.reactor.callLater(0, transport.connectionLost, connectionDone)
+    else:
+        transport.abortConnection()
 
 
 def _socket_of(transport: Any) -> Any:

@@ -10,6 +10,8 @@ from twisted.internet.defer import Deferred
 
 from hraft import limits
 from hraft.etcd import messages as m
+from hraft.http.admission import GUESTS_COUNT
+from hraft.kv.commands import GrantLease
 from hraft.web.permissions import BEFORE_LOGIN, OPEN
 from tests.support import web_doubles
 from tests.support.full_nodes import FullNode, GrpcClient
@@ -204,7 +206,7 @@ def test_a_node_that_a_user_has_filled_serves_each_route_for_users(node):
 @pytest.mark.parametrize("request_bytes", [b"", get("/livez")], ids=["silent", "never closing"])
 def test_other_guests_do_not_keep_an_admin_out(node, request_bytes):
     fill_with_a_user(node)
-    for _ in range(limits.HTTP_REFUSED_COUNT * 3 // 4):
+    for _ in range(limits.HTTP_REFUSED_COUNT):
         guest = node.connect()
         guest.transport.is_slow_to_close = True
         if request_bytes:
@@ -217,12 +219,29 @@ def test_other_guests_do_not_keep_an_admin_out(node, request_bytes):
 def test_guests_that_have_just_arrived_or_are_users_keep_their_places(request_bytes, seconds):
     node = FullNode(0)
     node.node.at_once = node.node.is_fresh = False
-    for _ in range(limits.HTTP_REFUSED_COUNT * 3 // 4):
+    for _ in range(limits.HTTP_REFUSED_COUNT):
         guest = node.connect()
         if request_bytes:
             guest.send(request_bytes)
     node.clock.advance(seconds)
     assert node.status_of(get("/livez")) == 503
+
+
+@pytest.mark.parametrize("handshake_seconds", [0.75, 1.75])
+def test_newcomers_do_not_replace_all_guests_with_a_slow_handshake(handshake_seconds):
+    """In a failover, more holders of leases arrive than there are places, and each one's renewal comes late."""
+    node = FullNode(0)
+    node.node.put(GrantLease(60))
+    lease = node.node.state_machine.leases_after(0)[-1]
+    holders = [node.connect() for _ in range(limits.HTTP_REFUSED_COUNT)]
+    node.clock.advance(handshake_seconds)
+    for _ in range(limits.HTTP_REFUSED_COUNT):
+        node.connect()
+    for holder in holders:
+        if holder.transport.connected:
+            holder.send(post(b"", ADMIN, path=f"/v1/leases/{lease}/keepalive"))
+    node.clock.pump([0.01] * 3)
+    assert sum(b"200 OK" in holder.received() for holder in holders) == GUESTS_COUNT
 
 
 def test_observing_an_election_counts_as_a_watch(monkeypatch):

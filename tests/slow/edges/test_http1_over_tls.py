@@ -74,7 +74,7 @@ class TlsAloneTests(TestCase):
     def test_a_refusal_before_the_handshake_is_delivered(self) -> None:
         """One client too many is refused under TLS, too: what is written before the handshake must not stop it."""
         served = Served(connections_count=0)
-        with patch("hraft.http.site.GUESTS_COUNT", 0):
+        with patch.multiple("hraft.http.site", GUESTS_COUNT=0, SPARE_GUESTS_COUNT=0):
             client = TlsClient(served.site)
         self.assertIn(b"too_many_connections", client.received())
         served.clock.advance(REFUSED_LINGER_SECONDS)

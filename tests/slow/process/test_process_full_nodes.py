@@ -110,6 +110,17 @@ def test_an_admin_removes_the_user_who_has_filled_a_node(filled: Filled) -> None
     wait_until(filled.is_written, "the watches of the user have ended")
 
 
+def test_refused_clients_are_not_reset_when_their_files_are_needed(cluster: ProcessCluster) -> None:
+    """After a reset, a client that sends its request late would not know that the request was refused."""
+    with ExitStack() as stack:
+        filled = Filled(cluster, False, stack)
+        for _ in range(PLACES_COUNT):
+            filled.connect(get("/v1/kv/a", f"Authorization: {ADMIN['Authorization']}")).recv(12)
+        silent = [filled.connect() for _ in range(2 * limits.HTTP_REFUSED_COUNT)]
+        with silent[limits.HTTP_REFUSED_COUNT].makefile("rb") as response:
+            assert b"too_many_connections" in response.read()
+
+
 def test_a_node_without_free_files_waits_and_loses_nothing(cluster: ProcessCluster) -> None:
     """The limit of the running process is lowered while it needs a snapshot and a new segment."""
     import resource
