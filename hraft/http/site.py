@@ -245,7 +245,7 @@ class HttpSite(ServerFactory):
             del self._refused[first]
             self._aborted.add(first)
             # A graceful close lasts until the client reads, and with TLS until the client closes, too.
-            close_now(first.transport)
+            close_now(first.transport, self.clock)
 
     def _check_drained(self) -> None:
         if self._drained and not (self._connections or self._refused or self._guests):

@@ -18,7 +18,7 @@ from twisted.internet.endpoints import (
     TCP4ClientEndpoint,
     serverFromString,
 )
-from twisted.internet.interfaces import IListeningPort, IProtocolFactory, IStreamClientEndpoint
+from twisted.internet.interfaces import IListeningPort, IProtocolFactory, IReactorTime, IStreamClientEndpoint
 from twisted.internet.protocol import connectionDone
 from twisted.protocols.policies import ProtocolWrapper
 
@@ -231,7 +231,7 @@ def send(transport: Any, data: bytes) -> None:
         transport.write(data)
 
 
-def close_now(transport: Any) -> None:
+def close_now(transport: Any, clock: IReactorTime) -> None:
     """Close a connection before the reactor polls again, whatever the other end does.
 
     `abortConnection` resets it, so the other end may lose what was sent. That is avoided for plain TCP without pending data.
@@ -242,7 +242,7 @@ def close_now(transport: Any) -> None:
         and not (transport.disconnecting or transport.TLS or transport.dataBuffer or transport._tempDataBuffer)
     ):
         transport.stopReading()
-        transport.reactor.callLater(0, transport.connectionLost, connectionDone)
+        clock.callLater(0, transport.connectionLost, connectionDone)
     else:
         transport.abortConnection()
 
