@@ -169,11 +169,16 @@ class JoinClient:
         with suppress(msgspec.ValidationError):
             return msgspec.convert(answer.body.get("claim"), ClusterClaim)
         # An earlier release, or a node that is too full to answer, still names its cluster.
-        if answer.cluster and answer.body.get("code") != "stopping":
-            return ClusterClaim(answer.cluster)
-        if answer.body.get("is_member") is True and (cluster_id := await self.cluster_id_at(target)):  # hraft 0.1
-            return ClusterClaim(cluster_name(cluster_id).decode())
-        return None
+        cluster = "" if answer.body.get("code") == "stopping" else answer.cluster
+        if not cluster and answer.body.get("is_member") is True and (cluster_id := await self.cluster_id_at(target)):  # hraft 0.1
+            cluster = cluster_name(cluster_id).decode()
+        if not cluster:
+            return None
+        with suppress(_TemporaryError):
+            check = await self._answer(target, "/readyz/leader", None, self._ask_without_login)
+            # Only the check itself says that there is no leader. An error of the node has a code.
+            return ClusterClaim(cluster, has_leader=check.code != 503 or "code" in check.body)
+        return ClusterClaim(cluster)
 
     async def cluster_id_at(self, target: Address) -> str:
         """Return the cluster id of a target; empty if it does not tell that. Fails only with CancelledError."""

@@ -42,13 +42,12 @@ MANUAL = "docs/recovery.md#two-clusters"
 _log = Logger()
 
 
-def rank(claim: ClusterClaim) -> tuple[int, int, str, str]:
-    """Return what decides between rivals. More voters win. Of sole voters, one that serves wins, and then more entries."""
+def rank(claim: ClusterClaim) -> tuple[int, int, bool, str, str]:
+    """Return what decides between rivals. More voters win. Of sole voters, more entries win, and then the one that serves."""
     if claim.voters_count > 1:
         # All members must come to the same result. A restore takes its indexes from the clock, so the later cluster wins.
-        return claim.voters_count, claim.last_index, claim.cluster, ""
-    entries_count = -1 if claim.entries_count is None else claim.entries_count
-    return claim.voters_count, entries_count, claim.cluster, claim.life
+        return claim.voters_count, claim.last_index, True, claim.cluster, ""
+    return claim.voters_count, claim.entries_count, claim.is_serving, claim.cluster, claim.life
 
 
 class RivalClusters:
@@ -63,8 +62,8 @@ class RivalClusters:
         self._life = uuid4().hex
         self._has_started_alone = self._is_sole_voter
         self._has_met_member = False
-        #: The last index when the node began to serve.
-        self._first_index: int | None = None
+        self._first_index = node.status().first_index
+        self.is_serving = False
         #: The last outcome for each address: the claim of a rival, or None.
         self._claims: dict[Address, ClusterClaim | None] = {}
         #: How messages refer to each rival that was ever seen, by its name. A rival can go on without the node that was seen.
@@ -76,24 +75,18 @@ class RivalClusters:
         """Return what this node tells the nodes that ask."""
         status = self._node.status()
         is_voter = status.node_id in status.configuration.voters
-        entries_count = None
-        if self._first_index is not None:
-            entries_count = status.last.index - self._first_index if is_voter else 0
+        entries_count = status.last.index + 1 - self._first_index if is_voter else 0
         return ClusterClaim(
             self._cluster,
             self._life,
             len(status.configuration.voters),
             is_voter,
             self._node.can_reach_leader,
+            self.is_serving,
             entries_count,
             status.last.index,
             sorted(self._descriptions),
         )
-
-    def note_serving(self) -> None:
-        """Note that the node serves clients from now on."""
-        if self._first_index is None:
-            self._first_index = self._node.status().last.index
 
     async def watch(self, client: JoinClient, when_unopposed: Callable[[], None]) -> None:
         """Ask the addresses in --join. Raises WrongPeer if this node must give way.
@@ -104,7 +97,7 @@ class RivalClusters:
         async def watch_one(target: Address) -> None:
             while True:
                 is_settled = await self._ask(client, target)
-                if self._first_index is None and len(self._claims) == len(targets) and not self._is_opposed:
+                if not self.is_serving and len(self._claims) == len(targets) and not self._is_opposed:
                     when_unopposed()
                 if is_settled or self._node.removal is not None:
                     return
@@ -186,7 +179,7 @@ class RivalClusters:
         if not self._is_alone:
             is_leader = self._node.leader_id == self._node.node_id
             return is_leader and is_outranked and self._is_related(claim) and self._cluster in claim.rivals
-        if is_outranked or claim.entries_count is None:
+        if is_outranked or not claim.is_serving:
             return is_outranked
         now = self._clock.seconds()
         return now - self._served_since_seconds.setdefault(target, now) >= PATIENCE_SECONDS
@@ -201,14 +194,13 @@ class RivalClusters:
             if claim.voters_count == 1:
                 self._superseded(f"the cluster at {target}")
             advice = (
-                "both come from the same data, and only one may serve. Move this directory away, and start the node with an "
-                f"empty data directory, so that it joins the other one: {MANUAL}"
+                "both come from the same data, and only one may serve. If the other one should not run, stop all its nodes. "
+                "Otherwise, move this directory away, and start the node with an empty data directory, so that it joins: "
+                f"{MANUAL}"
             )
         else:
             advice = (
                 "to continue with that cluster, correct or omit --join, or stop the other node if it was started without --join "
                 "by mistake; to join the other one, use an empty data directory and a new --id"
             )
-        if self._first_index is not None:
-            advice += " (this node has served clients, so keep the directory: it may have writes that the other cluster lacks)"
-        return WrongPeer(f"{problem}; {advice}")
+        return WrongPeer(f"{problem}; {advice} (keep the directory if clients have written to this node)")

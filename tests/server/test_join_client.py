@@ -83,6 +83,16 @@ class JoinClientTests(SynchronousTestCase):
             self.answers[N0, "/v1/discovery"] = [answer]
             self.assertEqual(expected, self.successResultOf(Deferred.fromCoroutine(self.admission.claim_of(N0))))
 
+    def test_a_node_without_a_claim_is_asked_whether_it_has_a_leader(self) -> None:
+        self.answers[N0, "/v1/discovery"] = [JoinResponse(200, {"is_member": True}, "name")]
+        for answer, has_leader in (
+            (JoinResponse(200, {"detail": "ok"}), True),
+            (JoinResponse(503, {"detail": "[-]leader failed"}), False),
+            (JoinResponse(503, {"code": "too_many_connections"}), True),
+        ):
+            self.answers[N0, "/readyz/leader"] = [answer]
+            self.assertEqual(has_leader, self.successResultOf(Deferred.fromCoroutine(self.admission.claim_of(N0))).has_leader)
+
     def test_first_target_that_responds_is_joined(self) -> None:
         """The first one may be down."""
         self.answers[N1, "/status"] = [JoinResponse(200, {"cluster_id": "c"})]

@@ -316,8 +316,9 @@ class ClusterClaim(msgspec.Struct, frozen=True):
     voters_count: int = 0
     is_voter: bool = False
     has_leader: bool = True
-    #: The entries that were appended since the node began to serve clients; None until then.
-    entries_count: int | None = 0
+    is_serving: bool = True
+    #: The entries that its log had when the node started, and all later ones. The log of a restored node begins empty.
+    entries_count: int = 0
     last_index: int = 0
     #: The other clusters that the node has seen at its --join.
     rivals: list[str] = []

@@ -43,7 +43,7 @@ def test_a_lock_has_one_holder_after_a_restore_on_every_node(cluster, attempt):
     for node in nodes:
         if node is not survivor:
             assert node.wait_for_exit() == 78
-            assert "Move this directory away" in node.log()
+            assert "this directory away" in node.log()
             node.directory.rename(f"{node.directory}.old")
             node.start().wait_until_started().wait_for_value("a", "1")
     assert len(survivor.status()["voters"]) == 3

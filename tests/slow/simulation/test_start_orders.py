@@ -89,6 +89,22 @@ def test_the_cluster_that_clients_have_used_goes_on(network, start, used):
     assert "keep the directory" in nodes[1 - used].last_words
 
 
+@pytest.mark.parametrize("used", [0, 1])
+@pytest.mark.parametrize("pause_seconds", [0.0, 2.0])
+def test_the_writes_of_a_node_count_after_its_restart(network, start, used, pause_seconds):
+    node = start(used, "R")
+    network.run(1.0)
+    for _ in range(5):
+        network.writing_clusters(0.1)
+    node.kill()
+    untouched = start(1 - used, "R")
+    network.run(pause_seconds)
+    node = start(used)
+    network.run(PATIENCE_SECONDS)
+    assert (node.is_running, untouched.is_running) == (True, False)
+    assert len(network.writing_clusters(0.1)) == 1
+
+
 def test_a_node_that_has_given_way_does_not_serve_while_the_other_is_down(network, start):
     """After a power cut, it could otherwise replace the cluster that has all later writes."""
     winner = start(0, "R")
