@@ -14,7 +14,7 @@ import hraft.testing
 
 #: A class lists only the members that its twin lacks, or has with other arguments.
 _TWINS = {
-    **{f"Blocking{name}": name for name in ("Lease", "Lock", "Mirror", "TypedMirror", "Watch")},
+    **{f"Blocking{name}": name for name in ("JobRun", "Lease", "Lock", "Mirror", "TypedMirror", "Watch")},
     "BlockingElection": "LeaderElection",
     "BlockingClient": "AsyncioClient",
     "TwistedClient": "AsyncioClient",

@@ -21,6 +21,7 @@ from hraft.client.routing.sessions import Sessions
 from hraft.client.routing.timeouts import CLIENT_FIRST_ATTEMPT_SECONDS
 from hraft.client.transactions import Compare, Comparison, Get, Operation, Put, Ttl, to_bytes, to_integer, to_seconds
 from hraft.client.watch import Watch
+from hraft.client.watch_stream import WatchStream
 from hraft.client.wire import encoding
 from hraft.client.wire.encoding import (
     Pair,
@@ -35,11 +36,11 @@ from hraft.client.wire.encoding import (
     transaction_document,
 )
 from hraft.client.wire.messages import Request, Response, check_success
-from hraft.lock_keys import LockHolder
 from hraft.old_names import old_arguments
 
 Key: TypeAlias = "str | bytes"
 Level: TypeAlias = Literal["linearizable", "lease", "stale"]
+LastSteps: TypeAlias = "dict[object, Callable[[Calls], Awaitable[object]]]"
 #: Large enough that requests cost little, and small enough that the node and the program often work at the same time.
 _ITEMS_PAGE_KEYS_COUNT = 2_500
 
@@ -52,22 +53,13 @@ class Calls:
         self._sessions = sessions
         self._scope = caller.scope
         #: What `close` still has to do for each lease and mirror, with calls that outlast the end of the client for a moment.
-        self._last_steps: dict[object, Callable[[Calls], Awaitable[object]]] = {}
+        self._last_steps: LastSteps = {}
         #: Watches that may not have begun. They must not miss the next write. A set would have no repeatable order.
-        self._new_watches: WeakKeyDictionary[Watch, None] = WeakKeyDictionary()
-        #: Describes the holder of a lock in place of the real process, in a simulation.
-        self._this_program: Callable[[str], LockHolder] | None = None
+        self._new_watches: WeakKeyDictionary[WatchStream, None] = WeakKeyDictionary()
 
-    def _scoped(self, scope: Scope) -> Calls:
-        """Return the same methods, with calls that belong to another scope."""
-        calls = Calls.__new__(Calls)
-        calls._caller, calls._sessions, calls._scope = self._caller, self._sessions, scope
-        calls._last_steps, calls._new_watches, calls._this_program = self._last_steps, self._new_watches, self._this_program
-        return calls
-
-    @property
-    def _cluster(self) -> str | None:
-        return self._caller.endpoints.cluster
+    def _scoped(self, scope: Scope | None = None) -> ScopedCalls:
+        """Return the same methods, with calls that belong to another scope, or to the present one of this object."""
+        return ScopedCalls(self._caller, self._sessions, scope or self._scope, self._last_steps, self._new_watches)
 
     def _deadline(self, within_seconds: float | None = None) -> float:
         return min(self._caller.deadline(within_seconds), self._scope.deadline)
@@ -315,10 +307,11 @@ class Calls:
         query: list[Pair] = range_query(prefix, start, end) if key is None else [("key", to_bytes(key, "a key"))]
         query += [("prev", None)] if previous else []
         timeouts = self._caller.timeouts.deadline_seconds if reconnect_timeout_seconds is None else reconnect_timeout_seconds
-        watch = Watch(self._caller, self._scope.child(), query, None if since is None else to_integer(since, "since"), timeouts)
+        first_revision = None if since is None else to_integer(since, "since")
+        stream = WatchStream(self._caller, self._scope.child(), query, first_revision, timeouts)
         if since is None and not self._caller.driver.is_blocking:  # A blocking watch is marked at once.
-            self._new_watches[watch] = None
-        return watch
+            self._new_watches[stream] = None
+        return Watch(stream)
 
     async def lease_times(self, lease: int) -> LeaseTimes:
         """Return the remaining time of a lease, and its keys. Raises LeaseNotFound."""
@@ -359,11 +352,51 @@ class Calls:
         deadline = self._deadline(within_seconds)
         if self._new_watches:
             for watch in tuple(self._new_watches):
-                await watch._mark()
+                await watch.mark()
                 self._new_watches.pop(watch, None)
         if self._sessions is None:
             return await self._call(replace(request, is_write=True, is_repeatable=False), deadline)
         return await self._sessions.write(replace(request, is_write=True), deadline, self._scope)
+
+
+class ScopedCalls(Calls):
+    """The calls that recipes and mirrors are built on, and the parts of the client that they need."""
+
+    def __init__(
+        self,
+        caller: Caller,
+        sessions: Sessions | None,
+        scope: Scope,
+        last_steps: LastSteps,
+        new_watches: WeakKeyDictionary[WatchStream, None],
+    ) -> None:
+        self.caller = self._caller = caller
+        self.scope = self._scope = scope
+        self.last_steps = self._last_steps = last_steps
+        self._sessions = sessions
+        self._new_watches = new_watches
+
+    def within(self, scope: Scope) -> ScopedCalls:
+        """Return the same methods, with calls that belong to another scope."""
+        return self._scoped(scope)
+
+    def changes(self, keys: Sequence[Pair], since: int, reconnect_timeout_seconds: float | None = None) -> WatchStream:
+        """Return the changes of the keys that a query selects. The caller closes the stream."""
+        seconds = self.caller.timeouts.deadline_seconds if reconnect_timeout_seconds is None else reconnect_timeout_seconds
+        return WatchStream(self.caller, self.scope.child(), keys, since, seconds)
+
+    async def read(self, request: Request) -> Response:
+        """Send any read, and return its successful response."""
+        return check_success(await self._call(request))
+
+    deadline = Calls._deadline
+    write = Calls._write
+    send_renewal = Calls._send_renewal
+
+
+def calls_of(client: Calls) -> ScopedCalls:
+    """Return the present calls of a client. A fork, or the pytest plugin, gives a client new ones."""
+    return client._scoped()
 
 
 def _page_request(

@@ -8,9 +8,9 @@ from __future__ import annotations
 import os
 import warnings
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from weakref import ref
 
 from hraft.client.errors import Closed
@@ -18,13 +18,10 @@ from hraft.client.errors import Closed
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from hraft.client.calls import Calls
     from hraft.client.drivers.tls import TlsFiles
-    from hraft.client.mirrors.follower import Follower
+    from hraft.client.routing.caller import Caller
     from hraft.client.routing.scope import Scope
     from hraft.client.wire.messages import Request
-
-F = TypeVar("F", bound="Follower")
 
 MOVED = Closed("a test has begun or ended, and hraft_isolate has taken the client from its node")
 _PACKAGE = os.path.dirname(os.path.dirname(__file__)) + os.sep
@@ -104,52 +101,6 @@ def is_lasting(movable: Movable) -> bool:
     return id(movable) in _lasting
 
 
-def movable_mirror(create: Callable[[], F]) -> F:
-    """Return a mirror for asyncio or Twisted that moves with its client."""
-    mirror: F = _MovableMirror(create).shown
-    return mirror
-
-
-class _MovableMirror:
-    """The program's object shares its attributes with the mirror of the present place. Old tasks stay with the old mirror."""
-
-    def __init__(self, create: Callable[[], Follower]) -> None:
-        self._create = create
-        #: Calls a function in the event loop in which the mirror has begun.
-        self._call_in_loop: Callable[[Callable[[], object]], object] | None = None
-        mirror = create()
-        self.shown: Any = object.__new__(type(mirror))
-        self._show(mirror)
-        add(self)
-
-    def _show(self, mirror: Follower) -> None:
-        self._scope = mirror._scope
-        self.shown.__dict__ = vars(mirror)
-        self.shown._start = partial(self._start, mirror._start)
-
-    def _start(self, start: Callable[[], None]) -> None:
-        from asyncio import get_running_loop
-
-        try:
-            self._call_in_loop = get_running_loop().call_soon_threadsafe
-        except RuntimeError:  # The reactor runs in the thread of the tests.
-            self._call_in_loop = lambda function: function()
-        start()
-
-    def _move(self) -> None:
-        from hraft.client.mirrors.follower import _Reading
-
-        if self._scope.reason is not MOVED:
-            self._call_in_loop = None
-        mirror = self._create()
-        if self._call_in_loop is not None:
-            # Its block goes on, and its reads cannot wait. The node of a test begins without keys.
-            mirror._take(_Reading({}, 0, None, mirror._driver.seconds(), 0, 0))
-            with suppress(RuntimeError):  # The loop is closed.
-                self._call_in_loop(mirror._start)
-        self._show(mirror)
-
-
 # --- for the plugin ---------------------------------------------------------------------------------
 
 
@@ -190,21 +141,22 @@ def warn_of_calls(url: str, patch: Callable[[object, str, object], object]) -> N
     for each in _living():
         if each._scope.reason is not None:
             continue
-        if hasattr(each, "_begun"):
-            patch(each, "_begun", partial(_warn_and_call, url, each._wrapped, each._begun))
-        elif hasattr(each, "_caller"):
-            patch(each._caller, "call", partial(_warn_of_request, url, each, each._caller.call))
+        if hasattr(each, "begun"):
+            patch(each, "begun", partial(_warn_and_call, url, each.follower.caller, each.begun))
+        else:
+            caller = each._caller
+            patch(caller, "call", partial(_warn_of_request, url, caller, caller.call))
 
 
-def _warn_of_request(url: str, client: Calls, call: Callable[..., object], request: Request, *more: Any, **options: Any) -> Any:
+def _warn_of_request(url: str, caller: Caller, call: Callable[..., object], request: Request, *more: Any, **options: Any) -> Any:
     # Renewals and mirrors go on in the background, whatever the test does.
-    if request.is_write or options.get("scope") in (None, client._scope):
-        return _warn_and_call(url, client, call, request, *more, **options)
+    if request.is_write or options.get("scope") in (None, caller.scope):
+        return _warn_and_call(url, caller, call, request, *more, **options)
     return call(request, *more, **options)
 
 
-def _warn_and_call(url: str, user: Calls | Follower, call: Callable[..., object], *arguments: Any, **options: Any) -> Any:
-    if url not in (urls := user._caller.endpoints.urls):
+def _warn_and_call(url: str, caller: Caller, call: Callable[..., object], *arguments: Any, **options: Any) -> Any:
+    if url not in (urls := caller.endpoints.urls):
         text = (
             f"this test has hraft_node, but a client that was created before it uses {', '.join(urls)}: "
             "set `hraft_isolate = true` in the configuration of pytest, or pass the endpoints to that client"

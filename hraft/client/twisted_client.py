@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
@@ -15,6 +16,15 @@ from hraft.old_names import old_arguments
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
+
+
+class _LaterReactor:
+    """The global reactor, imported at its first use. The import installs the default one, and Scrapy, for one, wants another."""
+
+    def __getattr__(self, name: str) -> Any:
+        from twisted.internet import reactor
+
+        return getattr(reactor, name)
 
 
 class TwistedClient(Client):
@@ -43,7 +53,7 @@ class TwistedClient(Client):
         **options: Unpack[ClientOptions],
     ) -> None:
         if reactor is None:
-            from twisted.internet import reactor
+            reactor = sys.modules.get("twisted.internet.reactor") or _LaterReactor()
         pool = None
         if http_client is None:
             http_client, pool = pooled_http_client(reactor, isolation.tls_files(endpoints, cacert, cert, key))

@@ -61,7 +61,7 @@ INTEGER_CALLS: dict[str, Callable[[Any, Any], Any]] = {
     "renew": lambda client, wrong: client.renew(wrong),
     "revoke": lambda client, wrong: client.revoke(wrong),
     "lock ttl": lambda client, wrong: client.lock("a", ttl_seconds=wrong).acquire(),
-    "watch since": lambda client, wrong: client.watch("a", since=wrong)._begin(),
+    "watch since": lambda client, wrong: client.watch("a", since=wrong).__aenter__(),
 }
 TEXT_CALLS: dict[str, Callable[[Any, Any], Any]] = {
     "add_member id": lambda client, wrong: client.add_member(wrong, "host:1"),
@@ -159,7 +159,7 @@ def test_arguments_that_exclude_each_other() -> None:
     client = client_on(cluster)
     for call in (
         lambda it, _: it.put("a", "1", if_absent=True, if_revision=7),
-        lambda it, _: it.watch("a", prefix="b")._begin(),
+        lambda it, _: it.watch("a", prefix="b").__aenter__(),
         lambda it, _: it.txn(then=[Delete("a", "b", is_prefix=True)]),
     ):
         assert isinstance(error_of(call, client, None), ValueError)

@@ -11,7 +11,7 @@ from twisted.web.client import ResponseDone
 
 from hraft import limits
 from hraft.client.errors import Refused, Unavailable
-from hraft.client.watch import CLIENT_WATCH_SILENCE_SECONDS
+from hraft.client.watch_stream import CLIENT_WATCH_SILENCE_SECONDS
 from tests.client.client_cases import ClientTestCase
 from tests.support.fake_cluster import Pausable, ReceivedRequest, Response
 

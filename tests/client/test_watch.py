@@ -9,9 +9,10 @@ from typing import Any
 from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.error import ConnectError, ConnectionLost
 
-from hraft.client import watch as watch_module
+from hraft.client import watch_stream as watch_module
 from hraft.client.errors import BadResponse, Compacted, Refused, Unavailable
-from hraft.client.watch import CLIENT_WATCH_SILENCE_SECONDS, Watch
+from hraft.client.watch import Watch
+from hraft.client.watch_stream import CLIENT_WATCH_SILENCE_SECONDS
 from hraft.kv.commands import Delete, Set
 from hraft.limits import StoreLimits
 from tests.client.client_cases import ClientTestCase, client_on

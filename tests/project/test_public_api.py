@@ -130,7 +130,7 @@ def test_the_public_surface() -> None:
 
 
 #: Types of arguments and results that a program gets, but need not name.
-PRIVATE_TYPES = {"JobRun", "Response"}
+PRIVATE_TYPES = {"Response"}
 #: From the standard library, and Twisted.
 TYPING = {
     *("Any", "AsyncIterator", "Callable", "Deferred", "Iterable", "Iterator", "Mapping", "NoReturn", "Self", "Sequence"),

@@ -9,9 +9,10 @@ import click
 from hraft.cli.duration_options import WholeSeconds
 from hraft.cli.printing import field, shown
 from hraft.cli.session import Session, pass_session
+from hraft.client.calls import calls_of
 from hraft.client.client import Client
 from hraft.client.errors import LeaseLost
-from hraft.client.recipes.leases import Lease
+from hraft.client.recipes.lease_keeper import LeaseKeeper
 
 _id = click.argument("lease", type=click.IntRange(min=1))
 
@@ -49,7 +50,10 @@ def keep(session: Session, lease: int, once: bool) -> None:
         times = await client.renew(lease)
         _print_times(session, times)
         if not once:
-            await Lease(client, lease, times.ttl_seconds, asked_at).start_keepalive().ended()
+            calls = calls_of(client)
+            keeper = LeaseKeeper(calls, lease, times.ttl_seconds, asked_at, calls.scope.child())
+            keeper.start_keepalive()
+            await keeper.ended()
             raise LeaseLost(f"lease {lease} has expired")
 
     session.run(body)

@@ -25,8 +25,8 @@ from hraft.cli.printing import complain, field, shown
 from hraft.cli.session import Session, bytes_of, pass_session
 from hraft.client.client import Client
 from hraft.client.errors import LockLost
+from hraft.client.recipes.contender import Contender, this_program
 from hraft.client.recipes.elections import Incumbent
-from hraft.client.recipes.locks import Lock, this_program
 from hraft.client.transactions import Fence
 
 #: How often the processes are checked while they end.
@@ -313,11 +313,11 @@ def lock(
     async def body(client: Client) -> int:
         if runner is not None:
             runner.prepare()
-        held = client.lock(bytes_of(name), ttl_seconds=ttl, limit=limit)
-        held._describe = partial(this_program, description, command[0] if command else "")
+        describe = partial(this_program, program=command[0] if command else "")
+        held = Contender(client, bytes_of(name), ttl, description=description, limit=limit, describe=describe)
         if not session.printing.is_json:
-            held._tell = lambda text: complain(f"hraft: {text}")
-        fence = await held.acquire(wait_seconds)
+            held.tell = lambda text: complain(f"hraft: {text}")
+        fence = await held.acquire(held.new_scope(wait_seconds))
         try:
             if runner is None:
                 lost: Deferred[None] = Deferred()
@@ -351,7 +351,7 @@ class CommandRunner:
 
         leave_keys_to_child(lambda: self._is_started, end)
 
-    async def run(self, held: Lock, **variables: str) -> int | None:
+    async def run(self, held: Contender, **variables: str) -> int | None:
         """Return the exit code of the command, or None if it was ended because of the lock."""
         from twisted.internet import reactor
 

@@ -17,8 +17,8 @@ from hraft.cli.reactor import run_in_reactor
 from hraft.cli.session import Session, bytes_of, pass_session
 from hraft.client.client import Client
 from hraft.client.errors import LockLost
-from hraft.client.recipes.locks import this_program
-from hraft.client.recipes.once import JobRun, check_period
+from hraft.client.recipes.contender import this_program
+from hraft.client.recipes.once import Job, check_period
 from hraft.durations import parse_whole_seconds
 
 _LONGEST_INTERVAL_SECONDS = 99_999 * 7 * 86_400
@@ -85,21 +85,18 @@ def once(
 
     async def body(client: Client) -> int:
         runner.prepare()
-        run = JobRun(client, bytes_of(job), wanted, ttl, wait_seconds)
-        run._lock._describe = partial(this_program, wanted, command[0])
-        run._lock._tell = tell
-        run._tell = partial(tell, is_usual=False)
-        if not await run.__aenter__():
-            if run._latest == wanted:
+        run = Job(client, bytes_of(job), wanted, ttl, wait_seconds, partial(this_program, program=command[0]))
+        run.contender.tell = tell
+        run.tell = partial(tell, is_usual=False)
+        if not await run.enter(run.contender.new_block()):
+            if run.latest == wanted:
                 tell(f"the period {wanted!r} of {job!r} is done already")
-            else:
-                tell(f"skipped the period {wanted!r} of {job!r}, because {run._latest!r} is done already", is_usual=False)
             return 0
         code = None
         try:
-            code = await runner.run(run._lock, HRAFT_PERIOD=wanted)
+            code = await runner.run(run.contender, HRAFT_PERIOD=wanted)
         finally:
-            await run._finish(has_succeeded=code == 0)
+            await run.finish(has_succeeded=code == 0)
         if code is None:
             raise LockLost(f"lost the lock of the job {job!r}: the period {wanted!r} is not marked as done, and may run again")
         return code

@@ -50,8 +50,8 @@ def run_for_changes(
                 runs.reload()
             while not runs.wait_for_limit(_WAKE_SECONDS):
                 # A mirror would try again for ever, although the file with the credentials has no better ones.
-                if isinstance(mirror._refusal, (LoginNeeded, Forbidden)):
-                    raise mirror._refusal
+                if isinstance(refusal := mirror._slot.follower.refusal, (LoginNeeded, Forbidden)):
+                    raise refusal
 
     async def replay(client: Client) -> None:
         # A mirror cannot begin in the past.

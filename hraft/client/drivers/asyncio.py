@@ -36,7 +36,6 @@ from hraft.client.drivers.interface import (
     Patience,
     ResponseLost,
     ResponseStream,
-    Task,
     is_refused_by_tls,
     monotonic_seconds,
     reason_of,
@@ -76,10 +75,14 @@ _Sessions: TypeAlias = "AsyncGenerator[aiohttp.ClientSession, None]"
 #: asyncio reads into a new buffer of 256 KiB. From 128 KiB on, glibc maps and unmaps memory for it, which costs three system
 #: calls and a page fault for each response.
 _READ_BYTES = 64 * 1024
+#: An event loop that is ending cancels all tasks, and must not get a new one.
+_RESTART_SECONDS = 0.1
 #: aiohttp's timeout for a connection includes the look-up and the TLS handshake.
 _NO_TIMEOUT, _CONNECT_TIMEOUT = (aiohttp.ClientTimeout(total=None, connect=each) for each in (None, CONNECT_TIMEOUT_SECONDS))
 #: Whether the present request of a task was stopped before it had a connection.
 _was_connecting: ContextVar[bool] = ContextVar("hraft was connecting")
+#: The callbacks of programs that are running. They can outlive their client.
+_callbacks: set[asyncio.Task[None]] = set()
 
 
 class AsyncioDriver:
@@ -94,7 +97,9 @@ class AsyncioDriver:
         self._chance = random.Random()
         #: The HTTP session of each event loop, as yielded by the generator that closes it.
         self._sessions: dict[asyncio.AbstractEventLoop, tuple[aiohttp.ClientSession, _Sessions]] = {}
-        self._tasks: dict[asyncio.Task[None], Task] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+        #: The tasks that wait for their delay, and the event loop of each. The next loop takes over those of a closed one.
+        self._delayed: dict[BackgroundTask, asyncio.AbstractEventLoop] = {}
         #: The responses that wait for data. Closing their session would not end that.
         self._reading: set[_ResponseStream] = set()
 
@@ -109,12 +114,31 @@ class AsyncioDriver:
 
     def start(self, task: BackgroundTask, delay_seconds: float = 0.0) -> None:
         if delay_seconds:
-            asyncio.get_running_loop().call_later(delay_seconds, self.start, task)
+            loop = self._delayed[task] = asyncio.get_running_loop()
+            loop.call_later(delay_seconds, self._start_delayed, task)
             return
-        started = Task(task)
-        running = asyncio.ensure_future(started.run())
-        self._tasks[running] = started
-        running.add_done_callback(self._tasks.pop)
+        has_begun = False
+
+        async def run() -> None:
+            nonlocal has_begun
+            has_begun = True
+            await task()
+
+        def ended(_: object) -> None:
+            if not has_begun:  # The program has cancelled it before its first step, so it could not start itself again.
+                self.start(task, _RESTART_SECONDS)
+
+        _start_task(run, self._tasks).add_done_callback(ended)
+
+    def _start_delayed(self, task: BackgroundTask) -> None:
+        if self._delayed.pop(task, None):
+            self.start(task)
+
+    def start_callback(self, task: BackgroundTask) -> None:
+        _start_task(task, _callbacks)
+
+    def call_from_finalizer(self, function: Callable[[], object]) -> None:
+        function()  # Latches and responses turn to their event loops by themselves.
 
     def shielded(self, work: Callable[[], object], timeout_seconds: float) -> None:
         work()
@@ -211,7 +235,7 @@ class AsyncioDriver:
                 _call_in(loop, partial(session.connector.close_idle_connections, url))
 
     async def close(self) -> None:
-        loop, tasks = _running_loop(), [running for running, task in self._tasks.copy().items() if not task.is_spared]
+        loop, tasks = _running_loop(), self._tasks.copy()
         for task in tasks:  # After its first step: a task that is cancelled before that would not run its `finally`.
             with suppress(RuntimeError):  # The loop is closed.
                 task.get_loop().call_soon_threadsafe(task.cancel)
@@ -231,6 +255,9 @@ class AsyncioDriver:
             if other.is_closed():  # Without closing its generators. Now that does not suspend.
                 with suppress(StopIteration, RuntimeError):
                     opened.aclose().send(None)
+        for task, other in tuple(self._delayed.items()):
+            if other.is_closed():
+                self._start_delayed(task)
         opened = self._open()
         self._sessions[loop] = await opened.__anext__(), opened
         return self._sessions[loop][0]
@@ -256,6 +283,14 @@ class AsyncioDriver:
             for stream in tuple(self._reading):
                 if stream.loop is loop:
                     stream.close()
+
+
+def _start_task(work: BackgroundTask, tasks: set[asyncio.Task[None]]) -> asyncio.Task[None]:
+    """Start a task, and keep it in a set while it runs: an event loop has only weak references to its tasks."""
+    task = asyncio.ensure_future(work())
+    tasks.add(task)
+    task.add_done_callback(tasks.discard)
+    return task
 
 
 class _Request(aiohttp.ClientRequest):

@@ -13,10 +13,10 @@ import _thread
 import atexit
 import codecs
 import http.client
+import io
 import os
 import random
 import re
-import select
 import socket
 import ssl
 import sys
@@ -31,6 +31,7 @@ from typing import Any, TypeVar
 from urllib.parse import urlsplit
 from weakref import ref
 
+from hraft.client.drivers.descriptors import CheckedReader, adopt, check_all, is_own, is_readable, leave_sockets_to_parent
 from hraft.client.drivers.disk import RealDisk
 from hraft.client.drivers.forks import NETWORK_SECONDS, delaying_forks, prepare_for_threads
 from hraft.client.drivers.interface import (
@@ -56,6 +57,7 @@ from hraft.client.drivers.interface import (
     is_refused_by_tls,
     monotonic_seconds,
     reason_of,
+    reraise_unless,
     response_timeout,
 )
 from hraft.client.drivers.tls import TlsFiles
@@ -70,6 +72,10 @@ _THREAD_END_SECONDS = 0.2
 _NO_DELAY = nullcontext()
 
 T = TypeVar("T")
+
+atexit.register(check_all)
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=leave_sockets_to_parent)
 
 
 def run(call: Coroutine[Any, Any, T]) -> T:
@@ -134,8 +140,7 @@ def _start_thread(work: Callable[[], None], name: str | None) -> None:
         # A greenlet goes on after a fork. `threading` has forgotten it then, and a Thread would end with a KeyError.
         _thread.start_new_thread(work if name is None or _gevent("threading") else start, ())
     except RuntimeError as error:
-        if "new thread" not in str(error):  # It is from a signal handler.
-            raise
+        reraise_unless(error, "new thread")
         raise NoThread(*error.args) from None
 
 
@@ -180,6 +185,12 @@ class BlockingDriver:
 
         _start_thread(work, "hraft-client")
 
+    def start_callback(self, task: BackgroundTask) -> None:
+        self.start(task)
+
+    def call_from_finalizer(self, function: Callable[[], object]) -> None:
+        function()
+
     def shielded(self, work: Callable[[], object], timeout_seconds: float) -> None:
         done, errors = _Latch(), list[BaseException]()
 
@@ -216,8 +227,11 @@ class BlockingDriver:
     ) -> ResponseStream:
         parts = urlsplit(url)
         origin = f"{parts.scheme}://{parts.netloc}"
-        idle = None if OWN_CONNECTION in headers.items() else self._idle_connection(origin)
+        stays_open = OWN_CONNECTION in headers.items()
+        idle = None if stays_open else self._idle_connection(origin)
         connection = idle or self._connect(parts.scheme, parts.netloc, timeout_seconds, scope, patience)
+        if stays_open:
+            connection.response_class = _LastingResponse
         stream = _ResponseStream(self, origin, connection)
         self._streams[id(stream)] = ref(stream)
         try:
@@ -239,7 +253,7 @@ class BlockingDriver:
         for origin, connections in tuple(self._idle.items()):
             with suppress(IndexError):  # One at a time, because other threads take them, too.
                 while url is None or f"{url}/".startswith(f"{origin}/"):
-                    connections.pop()[0].close()
+                    _close(connections.pop()[0])
 
     def forget(self, stream: _ResponseStream) -> bool:
         """Return True to the first thread that calls this for a response."""
@@ -258,9 +272,9 @@ class BlockingDriver:
                 connection, idle_since = connections.pop()
             except IndexError:  # Another thread has taken it.
                 break
-            if self.seconds() - idle_since < IDLE_SECONDS and not _has_ended(connection):
+            if self.seconds() - idle_since < IDLE_SECONDS and _is_usable(connection):
                 return connection
-            connection.close()
+            _close(connection)
         return None
 
     def _connect(
@@ -287,7 +301,7 @@ class BlockingDriver:
                     handshake = partial(_patiently, connection.sock, connection.sock.do_handshake, patience, NotSent)
                     _set_up(connection.sock, handshake, scope)
         except BaseException as error:
-            connection.close()
+            _close(connection)
             if not _is_network_error(error, expires_at):
                 raise
             if isinstance(error, TimeoutError):
@@ -334,10 +348,6 @@ def _connected_socket(address: str, port: int, timeout_seconds: float, scope: En
     return opened
 
 
-#: The sockets that this process has opened. Not a WeakSet, in whose callbacks an exception of a signal handler would be lost.
-_sockets: set[ref[socket.socket]] = set()
-
-
 def _set_up(opened: socket.socket, step: Callable[[], object], scope: Ending) -> None:
     """Connect a new socket, or make its handshake, until the scope ends."""
 
@@ -346,7 +356,7 @@ def _set_up(opened: socket.socket, step: Callable[[], object], scope: Ending) ->
         _shut_down(opened)
 
     stops: list[bool] = []
-    _sockets.add(ref(opened, _sockets.discard))
+    adopt(opened)
     try:
         scope.add(stop)
         if not stops:
@@ -367,7 +377,7 @@ def _patiently(opened: socket.socket, step: Callable[[], T], patience: Patience 
         except TimeoutError as error:
             if not _is_network_error(error, expires_at) or error.errno is not None:
                 raise
-        if not (patience and (seconds := patience())):
+        if not (patience and (seconds := patience()) and is_own(opened)):
             raise kind(CONNECT_TIMEOUT if kind is NotSent else response_timeout(waited_seconds), has_timed_out=True)
         waited_seconds += seconds
         opened.settimeout(seconds)
@@ -377,25 +387,17 @@ def _shut_down(opened: socket.socket) -> None:
     """End each wait for a socket, in any thread. The method of a TLS socket would let that thread go on without TLS."""
     plain: Any = super(ssl.SSLSocket, opened) if isinstance(opened, ssl.SSLSocket) else opened
     try:
-        plain.shutdown(socket.SHUT_RDWR)
+        if is_own(opened):
+            plain.shutdown(socket.SHUT_RDWR)
     except OSError as error:
-        if error.errno is None:  # It is from a signal handler.
+        if error.errno is None:  # A signal handler has raised it.
             raise
 
 
-def _leave_sockets_to_parent() -> None:
-    """Put an ended connection in the place of each inherited one. Unlike threads, greenlets go on in a child process."""
-    inherited = [opened for reference in _sockets.copy() if (opened := reference()) is not None and opened.fileno() >= 0]
-    _sockets.clear()
-    if inherited:
-        ended, other_end = socket.socketpair()
-        with ended, other_end:
-            for opened in inherited:
-                os.dup2(ended.fileno(), opened.fileno(), inheritable=False)
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_leave_sockets_to_parent)
+def _close(connection: http.client.HTTPConnection) -> None:
+    if connection.sock is not None:
+        is_own(connection.sock)
+    connection.close()
 
 
 class _Lookup:
@@ -440,16 +442,9 @@ class _Lookup:
         return self._is_done
 
 
-def _has_ended(connection: http.client.HTTPConnection) -> bool:
-    """Return whether the node has closed an idle connection, for example because it was restarted."""
-    try:
-        if not hasattr(select, "poll"):  # On Windows, and under eventlet.
-            return bool(select.select([connection.sock], [], [], 0)[0])
-        poll = select.poll()
-        poll.register(connection.sock, select.POLLIN)
-    except (TypeError, ValueError):  # Another thread has closed it.
-        return True
-    return bool(poll.poll(0))
+def _is_usable(connection: http.client.HTTPConnection) -> bool:
+    """Return False if an idle connection was closed by the program, or by the node, for example because it was restarted."""
+    return connection.sock is not None and is_own(connection.sock) and not is_readable(connection.sock, 0.0)
 
 
 #: A timer of another library, such as gevent, can end a timeout this much too early.
@@ -487,6 +482,12 @@ class _Response(http.client.HTTPResponse):
             self.fp.peek(1)
             self._socket.settimeout(_HEADERS_SECONDS)
         super().begin()
+
+
+class _LastingResponse(_Response):
+    def __init__(self, sock: socket.socket, *arguments: Any, **options: Any) -> None:
+        super().__init__(sock, *arguments, **options)
+        self.fp = io.BufferedReader(CheckedReader(self.fp.detach(), sock))
 
 
 class _ResponseStream:
@@ -611,9 +612,8 @@ class _Latch:
         for waiting in self._waiting.copy():
             try:
                 waiting.release()
-            except RuntimeError as error:  # Another thread has released it, unless this is from a signal handler.
-                if "release" not in str(error):
-                    raise
+            except RuntimeError as error:  # Another thread has released the lock.
+                reraise_unless(error, "release")
 
     async def wait(self, timeout_seconds: float) -> None:
         waiting = threading.Lock()

@@ -10,7 +10,6 @@ import socket
 import sys
 import time
 from collections.abc import Callable, Coroutine, Mapping
-from contextvars import ContextVar
 from functools import partial
 from typing import Any, Protocol, TypeAlias, TypeVar
 
@@ -118,28 +117,6 @@ class Disk(Protocol):
 BackgroundTask: TypeAlias = Callable[[], Coroutine[Any, Any, None]]
 
 
-class Task:
-    """A background task of an event loop. Closing the driver cancels it, unless its callback of the program does that itself."""
-
-    def __init__(self, work: BackgroundTask) -> None:
-        self._work = work
-        self.is_spared = False
-
-    async def run(self) -> None:
-        _running_task.set(self)
-        await self._work()
-
-
-#: Tasks that a callback starts inherit this, as in `asyncio.wait_for(client.close(), 5)`.
-_running_task: ContextVar[Task | None] = ContextVar("hraft task", default=None)
-
-
-def spare_running_task() -> None:
-    """Let the background task that calls this, if any, outlive its driver."""
-    if (task := _running_task.get()) is not None:
-        task.is_spared = True
-
-
 class Driver(Protocol):
     """What the client needs from the program that it runs in."""
 
@@ -161,6 +138,12 @@ class Driver(Protocol):
 
     def start(self, task: BackgroundTask, delay_seconds: float = 0.0) -> None:
         """Run a coroutine in the background, without waiting for it to begin. `close` stops it. Raises NoThread."""
+
+    def start_callback(self, task: BackgroundTask) -> None:
+        """Run code of the program in a task of the program's own kind. `close` neither stops nor awaits that task."""
+
+    def call_from_finalizer(self, function: Callable[[], object]) -> None:
+        """Call a function that does not wait, for the garbage collector, which can run in any thread."""
 
     def shielded(self, work: Callable[[], object], timeout_seconds: float) -> None:
         """Call a function where no exception of the program can interrupt it. If that is another thread, wait at most so long."""
@@ -238,6 +221,11 @@ def in_asyncio_task() -> bool:
     try:
         return asyncio is not None and asyncio.current_task() is not None
     except RuntimeError as error:
-        if "event loop" not in str(error):  # It is from a signal handler.
-            raise
+        reraise_unless(error, "event loop")
         return False
+
+
+def reraise_unless(error: BaseException, words: str) -> None:
+    """Raise an error again unless it has these words of Python's own error. A signal handler can raise one of the same class."""
+    if words not in str(error):
+        raise error

@@ -7,6 +7,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, TypeVar
 from weakref import WeakSet
 
@@ -27,6 +28,7 @@ from twisted.web.http_headers import Headers
 from twisted.web.iweb import IAgentEndpointFactory, IBodyProducer, IResponse
 from zope.interface import implementer
 
+from hraft.client.drivers.asyncio_reactor import start_in_asyncio
 from hraft.client.drivers.disk import RealDisk
 from hraft.client.drivers.interface import (
     CLOSED_BY_NODE,
@@ -47,9 +49,9 @@ from hraft.client.drivers.interface import (
     Patience,
     ResponseLost,
     ResponseStream,
-    Task,
     in_asyncio_task,
     monotonic_seconds,
+    reraise_unless,
     response_timeout,
 )
 from hraft.client.drivers.tls import LABELS, TlsFiles
@@ -138,8 +140,9 @@ class TwistedDriver:
         self._reactor = reactor
         self._http_client = http_client
         self._pool = pool
-        self._tasks: dict[Deferred[None], Task] = {}
-        self._scheduled: dict[Task, IDelayedCall] = {}
+        self._tasks: dict[Deferred[None], None] = {}
+        #: The tasks that have not begun, each with its timer. A key is unique even if a function is started twice.
+        self._scheduled: dict[BackgroundTask, IDelayedCall] = {}
         #: Whether the requests may go to a stub in a test of the program, whose clock may never advance.
         self.may_have_stub = False
         self._due: deque[Any] = deque()
@@ -152,10 +155,20 @@ class TwistedDriver:
         return _Latch(self._reactor, self._run_without_reactor)
 
     def start(self, task: BackgroundTask, delay_seconds: float = 0.0) -> None:
-        started = Task(task)
+        started = partial(task)
         self._scheduled[started] = self._reactor.callLater(delay_seconds, self._begin, started)
         if not delay_seconds:
             self._run_without_reactor(self._scheduled[started])
+
+    def start_callback(self, task: BackgroundTask) -> None:
+        if not start_in_asyncio(self._reactor, task):
+            self._run_without_reactor(self._reactor.callLater(0, lambda: Deferred.fromCoroutine(task())))
+
+    def call_from_finalizer(self, function: Callable[[], object]) -> None:
+        if getattr(self._reactor, "running", False):
+            self._reactor.callFromThread(function)
+        else:
+            function()
 
     def _run_without_reactor(self, timer: IDelayedCall) -> None:
         """With a stub, make a call that is due now. Those that it causes follow after it, so that the stack does not grow."""
@@ -173,11 +186,11 @@ class TwistedDriver:
             finally:
                 self._due.clear()
 
-    def _begin(self, task: Task) -> None:
+    def _begin(self, task: BackgroundTask) -> None:
         if (timer := self._scheduled.pop(task)).active():
             timer.cancel()
-        running = Deferred.fromCoroutine(task.run())
-        self._tasks[running] = task
+        running = Deferred.fromCoroutine(task())
+        self._tasks[running] = None
 
         def finished(result: object) -> None:
             del self._tasks[running]
@@ -274,9 +287,8 @@ class TwistedDriver:
     async def close(self) -> None:
         while self._scheduled:  # A task that is cancelled before its first step would not run its `finally`.
             self._begin(next(iter(self._scheduled)))
-        for running, task in tuple(self._tasks.items()):
-            if not task.is_spared:
-                running.cancel()
+        for running in tuple(self._tasks):
+            running.cancel()
         for stream in tuple(self._streams):
             stream.close()
         if self._pool is not None:
@@ -418,8 +430,7 @@ async def _result_of(awaited: Deferred[Any]) -> Any:
     try:
         return await awaited
     except RuntimeError as error:
-        if "Task got bad yield" not in str(error):
-            raise
+        reraise_unless(error, "Task got bad yield")
     import asyncio
 
     return await awaited.asFuture(asyncio.get_running_loop())

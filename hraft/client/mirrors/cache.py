@@ -129,6 +129,12 @@ class Cache:
             self._report(self._write(state))
 
     async def _keep_writing(self) -> None:
+        try:
+            await self._write_until_end()
+        finally:
+            self._is_started = False  # After a cancellation, the mirror starts this again.
+
+    async def _write_until_end(self) -> None:
         while self._scope.reason is None:
             self._changed = self._driver.latch()
             if await self.write():

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable
-from contextlib import suppress
-from inspect import isawaitable
+from functools import partial
 from threading import Lock
 
 from msgspec.structs import replace
 
-from hraft.client.drivers.forks import delaying_exit
 from hraft.client.drivers.interface import NoThread
 from hraft.client.results import Change, Event
+from hraft.client.routing.callbacks import call_back
 from hraft.client.routing.scope import Scope
 
 #: When so much has arrived while changes are waiting, they become one. So a callback that hangs does not use up the memory.
@@ -62,7 +61,7 @@ class ChangeQueue:
                 return
             self._is_delivering = True
         try:
-            self._scope.driver.start(self._deliver)
+            self._scope.driver.start_callback(self._deliver)
         except NoThread:  # The next call tries again.
             self._is_delivering = False
             raise
@@ -76,14 +75,8 @@ class ChangeQueue:
                     return
                 change = self._waiting.popleft()
             try:
-                with delaying_exit():
-                    result = callback(change)
-                if isawaitable(result):
-                    await result
-            except Exception:
-                if self._scope.reason is None:  # Twisted's CancelledError is an Exception.
-                    with suppress(Exception):  # A handler of the log may fail, too.
-                        self._scope.log.write("exception", "%s has failed", self._name)
-            except BaseException:  # The next change begins anew.
+                if (finish := call_back(self._scope, partial(callback, change), self._name)) is not None:
+                    await finish()
+            except BaseException:  # The next change starts a new task.
                 self._is_delivering = False
                 raise

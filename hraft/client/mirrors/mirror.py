@@ -2,39 +2,144 @@
 
 from __future__ import annotations
 
-from collections.abc import ItemsView, Iterator, KeysView, Mapping, ValuesView
-from contextlib import suppress
-from copy import copy
-from typing import TYPE_CHECKING, Generic, TypeAlias, TypeVar
+from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
-from msgspec.structs import replace
-
-from hraft.client.calls import Calls
-from hraft.client.drivers.interface import NoThread
 from hraft.client.errors import InvalidSettings
-from hraft.client.mirrors.cache import Pairs, Position, State
-from hraft.client.mirrors.change_queue import merged
-from hraft.client.mirrors.follower import NOT_BEGUN, Follower, OnChange, difference
-from hraft.client.mirrors.settings import SettingsReader
-from hraft.client.results import Event, KeyValue
-from hraft.client.routing.clusters import has_same_ids
+from hraft.client.mirrors.follower import Follower, OnChange
+from hraft.client.mirrors.typed_follower import TypedFollower
+from hraft.client.results import KeyValue
 
 if TYPE_CHECKING:
     from typing_extensions import Self
 
 T = TypeVar("T")
-#: The most warnings about ignored keys after one change.
-_WARNINGS_COUNT = 20
-#: After a conversion, changes are collected for this share of its duration. So those that arrived during it are converted once.
-_REST_SHARE = 0.25
-#: If the last of several revisions is invalid, at most so many of the others are tried.
-LOOK_BACK_COUNT = 8
-
-#: States in their order, each with the events that have led to it. Only the last one has the right keys.
-_Steps: TypeAlias = list[tuple[State, list[Event]]]
+F = TypeVar("F", bound=Follower)
 
 
-class Mirror(Follower, Mapping[str, KeyValue]):
+class FollowerSlot(Generic[F]):
+    """The present follower of one mirror. A fork or the pytest plugin replaces the follower, and the program's object stays."""
+
+    def __init__(self, create: Callable[[], F]) -> None:
+        self._create = create
+        self.renew()
+
+    def renew(self) -> F:
+        """Replace the follower by one that has not begun. Unless the program can notice it, it ends with the last reference."""
+        follower = self.follower = self._create()
+        if not follower.is_noticed:
+            follower.scope.end_with(self)
+        return follower
+
+    def begun(self) -> F:
+        """Return the follower for a read."""
+        return self.follower
+
+    def keep_alive(self) -> None:
+        """Let the client refer to this slot, if the program can notice the mirror without a reference."""
+        if self.follower.is_noticed:
+            self.follower.scope.add(lambda: self)
+
+    async def enter(self) -> None:
+        """Begin an `async with` block."""
+        await self.follower.begin()
+
+
+class _Client(Protocol):
+    def _mirror_slot(
+        self, prefix: str | bytes, model: Any, on_change: OnChange | None, start_timeout_seconds: float, cache: str | None
+    ) -> FollowerSlot[Any]: ...
+
+
+class MirrorHandle(Generic[F]):
+    """What all mirrors have."""
+
+    _slot: FollowerSlot[F]
+
+    @property
+    def revision(self) -> int:
+        """The revision of the content that the program sees. It has every write to the prefix up to this one.
+
+        With a model, it stays behind while the store does not fit the model.
+        """
+        return self._slot.begun().revision
+
+    def __repr__(self) -> str:
+        return repr(self._slot.follower)
+
+
+class KeysHandle(MirrorHandle[Follower], Mapping[str, KeyValue]):
+    """The reads of a mirror without a model."""
+
+    __hash__ = object.__hash__
+
+    def __getitem__(self, name: str) -> KeyValue:
+        return self._slot.begun().content[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._slot.begun().content.copy())
+
+    def __len__(self) -> int:
+        return len(self._slot.begun().content)
+
+    def keys(self) -> KeysView[str]:
+        """Return the current names. Later changes do not affect the result."""
+        return self._slot.begun().content.copy().keys()
+
+    def items(self) -> ItemsView[str, KeyValue]:
+        """Return the current names and records. Later changes do not affect the result."""
+        return self._slot.begun().content.copy().items()
+
+    def values(self) -> ValuesView[KeyValue]:
+        """Return the current records. Later changes do not affect the result."""
+        return self._slot.begun().content.copy().values()
+
+
+class SettingsHandle(MirrorHandle[TypedFollower[T]]):
+    """The reads of a mirror with a model."""
+
+    @property
+    def value(self) -> T:
+        """The last state of the store that fits the model. Each change replaces it: keep it in a variable to use one state.
+
+        Raises InvalidSettings if there has been none.
+        """
+        return self._slot.begun().value
+
+    @property
+    def error(self) -> InvalidSettings | None:
+        """Why the present state of the store is not `value`, or None if it is."""
+        return self._slot.begun().error
+
+
+class _AsyncMirror(MirrorHandle[F]):
+    @property
+    def age_seconds(self) -> float:
+        """The time since a node has confirmed that the mirror is current. Without changes, that happens every 15 s."""
+        return self._slot.follower.age_seconds
+
+    async def sync(self) -> None:
+        """Return when the mirror has every write that was acknowledged before. Raises Unavailable, Refused, Closed.
+
+        This usually reads all keys again.
+        """
+        follower = self._slot.follower
+        await follower.sync(follower.caller.deadline())
+
+    def close(self) -> None:
+        """Stop following the changes. The content remains."""
+        self._slot.follower.close()
+
+    async def __aenter__(self) -> Self:
+        await self._slot.enter()
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        await self._slot.follower.end()
+
+
+class Mirror(_AsyncMirror[Follower], KeysHandle):
     """A live copy of all keys with a prefix. Reading it is as fast as reading a dict, and needs no node.
 
         async with client.mirror("flags/") as flags:
@@ -47,34 +152,18 @@ class Mirror(Follower, Mapping[str, KeyValue]):
     Names are the keys without the prefix, as text. Bytes that are not UTF-8 are escaped with `surrogateescape`.
     """
 
-    def __getitem__(self, name: str) -> KeyValue:
-        return self._content[name]
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._content.copy())
-
-    def __len__(self) -> int:
-        return len(self._content)
-
-    def keys(self) -> KeysView[str]:
-        """Return the current names. Later changes do not affect the result."""
-        return self._content.copy().keys()
-
-    def items(self) -> ItemsView[str, KeyValue]:
-        """Return the current names and records. Later changes do not affect the result."""
-        return self._content.copy().items()
-
-    def values(self) -> ValuesView[KeyValue]:
-        """Return the current records. Later changes do not affect the result."""
-        return self._content.copy().values()
-
-    def __repr__(self) -> str:
-        return f"<mirror of {self._display_prefix!r}: {self._pairs}>"
-
-    __hash__ = object.__hash__
+    def __init__(
+        self,
+        client: _Client,
+        prefix: str | bytes,
+        on_change: OnChange | None,
+        start_timeout_seconds: float,
+        cache: str | None = None,
+    ) -> None:
+        self._slot = client._mirror_slot(prefix, None, on_change, start_timeout_seconds, cache)
 
 
-class TypedMirror(Follower, Generic[T]):
+class TypedMirror(_AsyncMirror[TypedFollower[T]], SettingsHandle[T]):
     """Live settings: the keys with a prefix as an instance of a model.
 
         async with client.mirror("web/", model=Settings) as settings:
@@ -86,177 +175,11 @@ class TypedMirror(Follower, Generic[T]):
 
     def __init__(
         self,
-        client: Calls,
+        client: _Client,
         prefix: str | bytes,
         model: type[T],
         on_change: OnChange | None,
         start_timeout_seconds: float,
         cache: str | None = None,
     ) -> None:
-        super().__init__(client, prefix, on_change, start_timeout_seconds, cache)
-        self._reader = SettingsReader(model, self._display_prefix)
-        #: The value and its keys. They are replaced together, because a fork can happen between any two steps.
-        self._good: tuple[T, State] | None = None
-        self._error: InvalidSettings | None = None
-        self._logged_reason = ""
-        #: How the last converted state differs from `value`, and the states after it.
-        self._withheld: list[Event] = []
-        self._unconverted: _Steps = []
-        self._rests_until = float("-inf")
-        self._has_timer = False
-        #: Whether `value` is made of the present keys.
-        self._is_current = False
-
-    @property
-    def value(self) -> T:
-        """The last state of the store that fits the model. Each change replaces it: keep it in a variable to use one state."""
-        self._check_start()
-        if self._good is None:
-            raise RuntimeError(NOT_BEGUN)
-        return self._good[0]
-
-    @property
-    def revision(self) -> int:
-        """The revision of `value`. It stays behind while the store does not fit the model."""
-        self._check_start()
-        # In this order, because another thread may be between two steps of a change.
-        revision, is_current, good = self._revision, self._is_current, self._good
-        if good is None:
-            raise RuntimeError(NOT_BEGUN)
-        return max(revision, good[1].position.revision) if is_current else good[1].position.revision
-
-    @property
-    def error(self) -> InvalidSettings | None:
-        """Why the present state of the store is not `value`, or None if it is."""
-        return self._error
-
-    def __repr__(self) -> str:
-        return f"<mirror of {self._display_prefix!r} as {self._reader.model.__name__}>"
-
-    def _check_start(self) -> None:
-        error = self._error
-        if self._good is None and error is not None:
-            raise copy(error)  # The traceback of one object would grow with each read.
-
-    def _inherit(self, parent: Self) -> None:
-        if parent._good is not None:  # Also if the store has a wrong value, which must not stop each new worker.
-            self._good, self._error = parent._good, parent._error
-            state = parent._good[1]
-            self._begin_with(State(state.pairs.copy(), state.position, parent._last_confirmed_at))
-            self._has_inherited = True
-
-    def _adopt(self, state: State) -> str | None:
-        result = self._instance(state.pairs, [])
-        if isinstance(result, InvalidSettings):
-            return f"its keys do not fit the model: {result}"
-        self._good = result, replace(state, pairs=state.pairs.copy())
-        return None
-
-    def _good_state(self) -> State | None:
-        if self._good is None:
-            return None
-        return self._good[1] if self._withheld or self._unconverted else super()._good_state()
-
-    def _show(self, state: State, events: list[Event], is_behind: bool) -> tuple[int, list[Event]]:
-        if self._is_current and self._good is not None:  # If this state is wrong, `revision` must not go back.
-            self._good = self._good[0], replace(self._good[1], position=Position(self._cluster, self._revision))
-        self._is_current = False
-        self._unconverted.append((state, events))
-        if is_behind or self._driver.seconds() < self._rests_until:
-            return state.position.revision, []
-        shown = self._convert()
-        cached = self._cached if self._good is None else None
-        # The file may have been left by a program that used another cluster, such as that for tests.
-        if cached is not None and has_same_ids(cached.position.cluster, state.position.cluster) and self._adopt(cached) is None:
-            self._withheld = difference(cached.pairs, state.pairs, state.position.revision)
-        return shown
-
-    def _show_all(self) -> None:
-        with self._guard:
-            if not self._unconverted:
-                return
-            self._changes.add(*self._convert())
-        self._note_change()
-        self._report()
-
-    async def _show_after_rest(self) -> None:
-        try:
-            await self._scope.pause(self._rests_until - self._driver.seconds())
-        finally:
-            self._has_timer = False
-        survived = self._survived_errors
-        try:
-            if self._scope.reason is None:
-                self._show_all()
-        except survived:
-            with suppress(*survived):
-                self._scope.log.write("exception", "the mirror of %r has failed to show a change", self._display_prefix)
-
-    def _convert(self) -> tuple[int, list[Event]]:
-        """Make the last good one of the unconverted states the value. Return its revision, and the events for `on_change`."""
-        steps, self._unconverted, began_at = self._unconverted, [], self._driver.seconds()
-        withheld, self._withheld = self._withheld, merged([*self._withheld, *_events_of(steps)])
-        pairs, count = steps[-1][0].pairs.copy(), len(steps)
-        last = result = self._instance(pairs, self._withheld)
-        for tries_count in range(LOOK_BACK_COUNT, 0, -1):
-            if not isinstance(result, InvalidSettings) or not (earlier := self._earlier(steps[:count], result, tries_count)):
-                break
-            for event in reversed(_events_of(steps[earlier:count])):
-                if event.previous is None:
-                    del pairs[self._name(event.key)]
-                else:
-                    pairs[self._name(event.key)] = event.previous
-            count, result = earlier, self._instance(pairs, self._withheld)
-        state, events = steps[count - 1][0], []
-        if not isinstance(result, InvalidSettings):
-            events = self._withheld if count == len(steps) else merged([*withheld, *_events_of(steps[:count])])
-            self._good, self._withheld = (result, replace(state, pairs=pairs)), merged(_events_of(steps[count:]))
-        self._error = last if isinstance(last, InvalidSettings) else None
-        self._is_current = self._error is None
-        now = self._driver.seconds()
-        self._rests_until = now + (now - began_at) * _REST_SHARE
-        return state.position.revision, events
-
-    def _earlier(self, steps: _Steps, error: InvalidSettings, tries_count: int) -> int:
-        """The last of these steps has an error. Return how many of them lead to the next state to try, or 0."""
-        if len(steps) - 1 > tries_count:  # Too many to try each. A wrong key was probably wrong since it was last changed.
-            for count in reversed(range(len(steps))):
-                if any(self._display_prefix + self._name(event.key) in error.keys for event in steps[count][1]):
-                    return count
-            if self._error is not None:
-                return 0
-        return len(steps) - 1
-
-    def _instance(self, pairs: Pairs, changes: list[Event]) -> T | InvalidSettings:
-        return self._reader.read({name: pair.value for name, pair in pairs.items()}, [self._name(event.key) for event in changes])
-
-    def _report(self) -> None:
-        with self._guard:
-            logged, reason = self._logged_reason, str(self._error or "")
-            self._logged_reason = reason
-            warnings, self._reader.warnings = self._reader.warnings, []
-            needs_timer = bool(self._unconverted) and not self._has_timer
-            self._has_timer |= needs_timer
-        try:
-            if needs_timer:
-                self._start_timer()
-            for warning in warnings[:_WARNINGS_COUNT]:
-                self._scope.log.write("warning", "the mirror of %r %s", self._display_prefix, warning)
-            if reason and reason != logged:
-                kept = "has no value" if self._good is None else "keeps its last good value"
-                self._scope.log.write("warning", "the mirror of %r %s: %s", self._display_prefix, kept, reason)
-            elif logged and not reason:
-                self._scope.log.write("info", "the settings under %r are valid again", self._display_prefix)
-        finally:
-            super()._report()
-
-    def _start_timer(self) -> None:
-        try:
-            self._driver.start(self._show_after_rest)
-        except NoThread:
-            self._has_timer = False
-            self._show_all()
-
-
-def _events_of(steps: _Steps) -> list[Event]:
-    return [event for _, events in steps for event in events]
+        self._slot = client._mirror_slot(prefix, model, on_change, start_timeout_seconds, cache)

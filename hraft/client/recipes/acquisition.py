@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -10,12 +11,12 @@ from typing import cast
 
 from msgspec import Struct
 
-from hraft.client.calls import Calls
+from hraft.client.calls import ScopedCalls
 from hraft.client.errors import ClientError, LeaseLost, LeaseNotFound, LockLost, LockTimeout
-from hraft.client.recipes.leases import Lease, grant_lease
+from hraft.client.recipes.lease_keeper import LeaseKeeper, grant_lease
 from hraft.client.recipes.lock_queue import QueueEntry, first_holder, in_order
 from hraft.client.results import GetDone, TxnDone, TxnResult
-from hraft.client.routing.scope import ABANDONED, RELEASED, Scope
+from hraft.client.routing.scope import ABANDONED, DROPPED, RELEASED, Scope
 from hraft.client.transactions import Compare, Comparison, Fence, Get, Operation, Put, Txn
 from hraft.lock_keys import LockHolder, read_holder, write_holder
 
@@ -47,12 +48,13 @@ class Terms(Struct, frozen=True):
 class Acquisition:
     """It shares its scope with its lease, so whatever ends one of them ends both."""
 
-    def __init__(self, client: Calls, scope: Scope, terms: Terms) -> None:
+    def __init__(self, client: ScopedCalls, scope: Scope, terms: Terms) -> None:
         self._client = client
         self._terms = terms
         self.scope = scope
+        self.process_id = os.getpid()
         #: None until the lease is granted, and until it is this client's turn.
-        self.lease: Lease | None = None
+        self.lease: LeaseKeeper | None = None
         self.fence: Fence | None = None
         self._may_wait_for_etcd = self._is_released = False
 
@@ -60,7 +62,7 @@ class Acquisition:
     def is_held(self) -> bool:
         return self.fence is not None and self.lease is not None and self.lease.is_held
 
-    async def acquire(self) -> tuple[Fence, Lease]:
+    async def acquire(self) -> tuple[Fence, LeaseKeeper]:
         """Wait for the turn, until the timeout of the scope. After an error, nothing is held. See `Lock.acquire`."""
         try:
             return await self._acquire()
@@ -74,7 +76,7 @@ class Acquisition:
             raise
         except BaseException:
             if self.lease is not None:
-                await self.lease._revoke(_INTERRUPTED_SECONDS)
+                await self.lease.revoke(_INTERRUPTED_SECONDS)
             raise
 
     async def _explain(self, error: ClientError) -> ClientError:
@@ -82,19 +84,20 @@ class Acquisition:
         name, cause = self._terms.name, self.scope.reason or error
         if isinstance(cause, LockTimeout):
             return LockTimeout(f"the lock {name} is held by {await self._holder(self.scope) or 'another client'}")
-        if isinstance(cause, LeaseLost | LeaseNotFound) or cause in (RELEASED, ABANDONED):
+        if isinstance(cause, LeaseLost | LeaseNotFound) or cause in (RELEASED, ABANDONED, DROPPED):
             return LockLost(f"lost the position in the queue for the lock {name}: {cause}")
         self.scope.check()
         return error
 
-    async def _acquire(self) -> tuple[Fence, Lease]:
+    async def _acquire(self) -> tuple[Fence, LeaseKeeper]:
         terms, scope = self._terms, self.scope
         lease = self.lease = await grant_lease(self._client, terms.ttl_seconds, scope)
-        lease._revoke_at_close(True)  # Its key would block the queue.
+        lease.revoke_at_close(True)  # Its key would block the queue.
         value = terms.value if terms.describe is None else write_holder(terms.describe(), terms.limit)
         waiting = scope.child()
         limit = None if terms.describe is None else terms.limit
-        entry = QueueEntry(self._client._scoped(waiting), terms.prefix, lease.start_keepalive(), value, limit)
+        lease.start_keepalive()
+        entry = QueueEntry(self._client.within(waiting), terms.prefix, lease, value, limit)
         fence = await entry.join()
         self._may_wait_for_etcd = entry.etcd is not None
         if has_waited := entry.must_wait:
@@ -106,7 +109,7 @@ class Acquisition:
                 scope.driver.start(partial(_time_out, waiting, scope.timeout_at))
         await entry.wait_for_turn(fence)
         waiting.end(RELEASED)
-        lease._hand_over()
+        lease.hand_over()
         scope.check()
         self.fence = fence
         if has_waited and terms.describe is not None:
@@ -121,16 +124,16 @@ class Acquisition:
             return
         # After a pause, the program can get here before the renewal notices the loss. That calls no callback, which might
         # acquire the lock again, or cancel the code after the release.
-        is_late = self.fence is not None and self.scope.reason is None and lease._is_here and lease.remaining_seconds <= 0
+        is_late = self.fence is not None and self.scope.reason is None and lease.is_here and lease.remaining_seconds <= 0
         await lease.revoke()
         if is_late:
             self.scope.log.write("warning", "lost the lock %s before its release: its lease had run out", self._terms.name)
 
     async def confirm(self) -> bool:
         """Return False if the lock was lost. It may have been taken away since the last renewal."""
-        if self.lease is None or self._is_released or (self.is_held and await self.lease._has_key()):
+        if self.lease is None or self._is_released or (self.is_held and await self.lease.has_key()):
             return not isinstance(self.scope.reason, LeaseLost)
-        self.lease._lose()
+        self.lease.lose()
         return False
 
     async def txn(self, then: Sequence[Operation], compare: Sequence[Comparison], otherwise: Sequence[Operation]) -> TxnResult:
@@ -153,14 +156,14 @@ class Acquisition:
         own = done.results[0] if done.results else None
         pair = own.pairs[0] if isinstance(own, GetDone) and own.pairs else None
         if pair is None or (pair.create_revision, pair.lease) != (fence.revision, lease.id):
-            lease._lose()
+            lease.lose()
             raise LockLost(f"the lock {self._terms.name} was lost, and nothing was done")
         results = done.results[1:]
         return TxnResult(False, done.revision, cast(TxnDone, results[0]).results if is_guarded else results)
 
     # --- for people ------------------------------------------------------------------------------
 
-    async def _say_since(self, fence: Fence, lease: Lease, holder: LockHolder) -> None:
+    async def _say_since(self, fence: Fence, lease: LeaseKeeper, holder: LockHolder) -> None:
         """Store since when the lock is held, after the client had to wait for it. Nothing depends on that."""
         await self.scope.pause(_BRIEF_SECONDS)
         if lease.is_held:
@@ -176,7 +179,7 @@ class Acquisition:
 
     async def _holder(self, scope: Scope) -> LockHolder | None:
         """Return who holds the lock, without reading a long queue. None if that is not found out soon."""
-        calls = self._client._scoped(scope.child(within_seconds=_MESSAGE_SECONDS, refused_seconds=0))
+        calls = self._client.within(scope.child(within_seconds=_MESSAGE_SECONDS, refused_seconds=0))
         try:
             page = await calls.get_many(self._terms.prefix, limit=_MESSAGE_KEYS_COUNT)
             queue = in_order(page.pairs, self._terms.prefix)
@@ -192,6 +195,6 @@ async def _time_out(waiting: Scope, timeout_at: float) -> None:
     waiting.end(LockTimeout())
 
 
-def _is_held(fence: Fence, lease: Lease) -> list[Comparison]:
+def _is_held(fence: Fence, lease: LeaseKeeper) -> list[Comparison]:
     # A key that was overwritten keeps its create_revision, but is no longer attached to the lease.
     return [fence.holds, Compare(fence.key).lease == lease.id]

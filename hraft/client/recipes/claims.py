@@ -33,7 +33,7 @@ class User:
         try:
             _user.reset(user._token)  # This fails in a context that has only inherited the variable.
         except (AttributeError, ValueError, RuntimeError) as error:
-            if "token" not in str(error).lower():  # It is from a signal handler.
+            if error.__traceback__ and error.__traceback__.tb_next:  # Only an exception of a signal handler has another frame.
                 raise
             user = User(user.name)
         user._token = _user.set(user)

@@ -10,11 +10,11 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from hraft import limits
-from hraft.client.calls import Calls
+from hraft.client.calls import ScopedCalls
 from hraft.client.errors import ClientError
 from hraft.client.results import KeyValue
 from hraft.client.wire.encoding import query_of, read_holders
-from hraft.client.wire.messages import Request, check_success
+from hraft.client.wire.messages import Request
 
 #: A range with up to so many keys is read.
 _FEW_KEYS_COUNT = 100
@@ -25,7 +25,7 @@ _HOLDERS_SECONDS = 3.0
 class EtcdEntries:
     """Finds these keys of one lock, without their values."""
 
-    def __init__(self, client: Calls, name: bytes) -> None:
+    def __init__(self, client: ScopedCalls, name: bytes) -> None:
         self._client = client
         self._name = name
         #: The id of a lease is in hexadecimal, without leading zeros.
@@ -62,7 +62,7 @@ class EtcdEntries:
                 return entries, revision
 
     async def _holders(self, limit: int) -> tuple[list[KeyValue], int]:
-        calls = self._client._scoped(self._client._scope.child(within_seconds=_HOLDERS_SECONDS, refused_seconds=0))
+        calls = self._client.within(self._client.scope.child(within_seconds=_HOLDERS_SECONDS, refused_seconds=0))
         # Only an election with the same name is listed before the lock.
         query = query_of([("prefix", self._name + b"/"), ("limit", str(min(limit + 1, limits.PAGE_KEYS_DEFAULT_COUNT)))])
-        return read_holders(check_success(await calls._call(Request("GET", "/v1/locks", query))).body)
+        return read_holders((await calls.read(Request("GET", "/v1/locks", query))).body)

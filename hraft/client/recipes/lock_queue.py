@@ -16,12 +16,13 @@ from contextlib import suppress
 from typing import cast
 
 from hraft import limits
-from hraft.client.calls import Calls
+from hraft.client.calls import ScopedCalls
 from hraft.client.errors import Compacted, Forbidden, LeaseLost, Refused
 from hraft.client.recipes.etcd_entries import EtcdEntries
-from hraft.client.recipes.leases import Lease
+from hraft.client.recipes.lease_keeper import LeaseKeeper
 from hraft.client.results import GetDone, KeyValue, PutDone, TxnResult
 from hraft.client.transactions import Fence, Get, Put, to_bytes
+from hraft.client.wire.encoding import Pair, range_query
 from hraft.lock_keys import LockHolder, read_holder
 
 #: The most keys at the end of the queue that the transaction of a join returns.
@@ -51,7 +52,7 @@ def in_order(pairs: Iterable[KeyValue], prefix: bytes) -> list[KeyValue]:
 
 
 async def read_queue(
-    client: Calls, prefix: bytes, end: bytes = b"", keys_only: bool = False, start: bytes = b""
+    client: ScopedCalls, prefix: bytes, end: bytes = b"", keys_only: bool = False, start: bytes = b""
 ) -> tuple[list[KeyValue], int]:
     """Return the queue, or its keys in [start, end), and a revision after which a watch has all later changes."""
     pairs: list[KeyValue] = []
@@ -66,12 +67,12 @@ async def read_queue(
             return in_order(pairs, prefix), revision
 
 
-def _etcd_entries(client: Calls, prefix: bytes) -> EtcdEntries | None:
+def _etcd_entries(client: ScopedCalls, prefix: bytes) -> EtcdEntries | None:
     name, _, kind = prefix.rpartition(b"/")
     return EtcdEntries(client, name) if kind == b"lock-" else None
 
 
-async def first_holder(client: Calls, prefix: bytes, queue: list[KeyValue]) -> LockHolder | None:
+async def first_holder(client: ScopedCalls, prefix: bytes, queue: list[KeyValue]) -> LockHolder | None:
     """Return who holds a lock: the first of its queue, or an earlier client of etcd if the user may read its key."""
     if (etcd := _etcd_entries(client, prefix)) is not None:
         with suppress(Forbidden):
@@ -85,7 +86,7 @@ async def first_holder(client: Calls, prefix: bytes, queue: list[KeyValue]) -> L
 class QueueEntry:
     """The key of one participant in a queue. `limit` is None if the values of the queue are not those of `LockHolder`."""
 
-    def __init__(self, client: Calls, prefix: bytes, lease: Lease, value: bytes, limit: int | None = None) -> None:
+    def __init__(self, client: ScopedCalls, prefix: bytes, lease: LeaseKeeper, value: bytes, limit: int | None = None) -> None:
         self._client = client
         self._prefix = prefix
         self._value = value
@@ -122,7 +123,7 @@ class QueueEntry:
         done = await self._put(operations)
         oldest, put = cast("GetDone", done.results[0]), cast("PutDone", done.results[-1])
         fence = Fence(self.key, put.record.create_revision)
-        self.lease._key = self.key
+        self.lease.key = self.key
         first, last, revision = in_order(oldest.pairs, self._prefix), [], done.revision
         if is_narrow:
             recent = cast("GetDone", done.results[1])
@@ -161,7 +162,7 @@ class QueueEntry:
             etcd.keys_count = await self._client.count(start=etcd.start, end=etcd.end)
         except Forbidden as error:
             self.etcd = None
-            self._client._scope.log.write("info", "a lock does not wait for clients of etcd: %s", str(error))
+            self._client.scope.log.write("info", "a lock does not wait for clients of etcd: %s", str(error))
         return done
 
     async def wait_for_turn(self, fence: Fence) -> None:
@@ -208,12 +209,10 @@ class QueueEntry:
     async def _wait_for_departures(self) -> None:
         """Wait until the turn may have come, or until the cluster no longer has the changes since the queue was read."""
         first, last = min(self._ahead), max(self._ahead)
-        if first == last:
-            watch = self._client.watch(first, since=self._revision)
-        else:
-            watch = self._client.watch(start=first, end=last + b"\0", since=self._revision)
+        keys: list[Pair] = [("key", first)] if first == last else range_query(None, first, last + b"\0")
+        watch = self._client.changes(keys, self._revision)
         try:
-            while self.must_wait and self.lease.is_held and (change := await watch._next()):
+            while self.must_wait and self.lease.is_held and (change := await watch.next_change()):
                 self._ahead -= {event.key for event in change.events if not is_entry(event.record, self._prefix)}
         except Compacted:
             pass

@@ -12,6 +12,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from copy import copy
+from functools import partial
 from math import inf
 from weakref import ref
 
@@ -28,6 +29,7 @@ CLOSED = Closed("the client was closed")
 FORKED = Closed("this belongs to the parent process: begin it again after the fork")
 RELEASED = Closed("the program has closed or released it")
 ABANDONED = Closed("the program has left its block")
+DROPPED = Closed("the program has no reference to it any more")
 
 
 class Scope:
@@ -49,7 +51,7 @@ class Scope:
         self._reason: ClientError | None = None
         #: What to call at the end, with the scope that it was added to. A parent knows nothing else about its children.
         self._stops: dict[Callable[[], object], Scope] = {}
-        self._owner: ref[object] | None = None
+        self._owners: tuple[ref[object], ...] = ()
 
     def child(self, *, within_seconds: float = inf, refused_seconds: float | None = None, is_background: bool = False) -> Scope:
         """Return a scope that ends with this one. `refused_seconds` applies until its first response."""
@@ -128,7 +130,7 @@ class Scope:
                 if self._reason is not None:
                     self._stop_all()
                 raise
-        self._owner = None
+        self._owners = ()
 
     def _stop_all(self) -> None:
         for stop, scope in self._stops.copy().items():
@@ -140,7 +142,12 @@ class Scope:
         self._reason = self._reason or FORKED
 
     def end_with(self, owner: object) -> Scope:
-        """End the scope when the last reference to `owner` is gone, unless it has ended by then. Return the scope."""
+        """End the scope when the last reference to this or another owner is gone, unless it has ended by then. Return it."""
         process_id = os.getpid()
-        self._owner = ref(owner, lambda _: self.end(ABANDONED) if process_id == os.getpid() else None)
+
+        def owner_dropped(_: object) -> None:
+            if process_id == os.getpid():
+                self.driver.call_from_finalizer(partial(self.end, DROPPED))
+
+        self._owners += (ref(owner, owner_dropped),)
         return self

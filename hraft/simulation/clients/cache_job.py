@@ -8,7 +8,6 @@ from dataclasses import dataclass, field
 from random import Random
 
 from hraft.client.errors import InvalidSettings
-from hraft.client.mirrors.follower import Follower
 from hraft.client.mirrors.mirror import Mirror, TypedMirror
 from hraft.simulation.clients.history import DATA
 from hraft.simulation.clients.jobs import cancelled_after
@@ -34,18 +33,19 @@ async def cache(program: Program, random: Random) -> None:
     client, world = program.client, program.world
     path = random.choice((_PLAIN, _TYPED))
     mirror = client.mirror(DATA, cache=path) if path == _PLAIN else client.mirror(DATA, model=_Settings, cache=path)
-    assert mirror._cache is not None
-    position = world.truth.cached_position(mirror._cache.path)
+    follower = mirror._slot.follower
+    assert follower.cache is not None
+    position = world.truth.cached_position(follower.cache.path)
     with suppress(InvalidSettings), cancelled_after(program, random.choice((None, None, None, 0.03, 2.0))):
         async with mirror:
-            began_with_cache = not mirror._has_read
+            began_with_cache = not follower.has_read
             world.marks["a mirror began with its cache"] += began_with_cache
             if isinstance(mirror, TypedMirror):
                 world.marks["a cache has replaced a wrong state"] += mirror.error is not None
             for _ in range(random.randint(1, 8)):
                 position = _shown(program, mirror, position)
                 await asyncio.sleep(1)
-            world.marks["a mirror has caught up from its cache"] += began_with_cache and mirror._has_read
+            world.marks["a mirror has caught up from its cache"] += began_with_cache and follower.has_read
             if random.random() < 0.3:
                 mirror.close()
                 position, age_seconds = _shown(program, mirror, position), mirror.age_seconds
@@ -54,11 +54,10 @@ async def cache(program: Program, random: Random) -> None:
                     raise Violation("a closed mirror keeps its content, and ages", f"{program.name} sees {mirror}")
 
 
-def _shown(program: Program, mirror: Follower, position: int) -> int:
+def _shown(program: Program, mirror: Mirror | TypedMirror[_Settings], position: int) -> int:
     """Return the first state from `position` on that the mirror shows."""
     if isinstance(mirror, Mirror):
         return program.world.truth.shown(_RULE, program.name, mirror.values(), position)
-    assert isinstance(mirror, TypedMirror)
     shown = {COUNTERS + name.encode(): b"%d" % number for name, number in mirror.value.counter.items()}
     for place, state in enumerate(program.world.history.states[position:], position):
         if shown == {key: record.value for key, record in state.records.items() if key.startswith(COUNTERS)}:

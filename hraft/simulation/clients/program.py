@@ -10,8 +10,9 @@ from typing import Any
 from hraft.client.credentials import Credentials
 from hraft.client.drivers.interface import ENDLESS, Ending, NotSent, Patience, ResponseLost
 from hraft.client.errors import OutcomeUnknown, Unavailable
+from hraft.client.recipes.contender import Contender
+from hraft.client.recipes.lease_keeper import LeaseKeeper
 from hraft.client.recipes.leases import Lease
-from hraft.client.recipes.locks import Lock
 from hraft.client.routing.scope import RELEASED
 from hraft.client.wire.messages import Request, Response
 from hraft.simulation.clients.calm import Calm
@@ -84,15 +85,15 @@ class Program:
             self.world.marks["a write got through with stale names"] += has("stale_names")
 
     @contextmanager
-    def wanting(self, name: str, wanted: Lock) -> Iterator[None]:
+    def wanting(self, name: str, wanted: Contender) -> Iterator[None]:
         """Judge each wait for a lock in the block."""
 
         def has_turn() -> bool:
-            if (acquisition := wanted._acquisition) is None or acquisition.lease is None or acquisition.fence is not None:
+            if (acquisition := wanted.acquisition) is None or acquisition.lease is None or acquisition.fence is not None:
                 return False
             if acquisition.scope.reason is RELEASED:
                 return False
-            holders = self.world.history.queue(wanted._prefix)[: wanted._limit]
+            holders = self.world.history.queue(wanted.prefix)[: wanted.limit]
             return acquisition.lease.id in [record.lease for record in holders]
 
         waiter = Waiter(f"the lock {name!r}", self.now_seconds, has_turn)
@@ -102,7 +103,7 @@ class Program:
         finally:
             self.progress.waiters.remove(waiter)
 
-    def hold(self, lease: Lease, began_at_seconds: float, lock: str = "", limit: int = 1) -> None:
+    def hold(self, lease: Lease | LeaseKeeper, began_at_seconds: float, lock: str = "", limit: int = 1) -> None:
         """Judge a lease that the client renews, and the lock that it holds with it."""
         what = f"the lock {lock!r}" if lock else "a lease"
 

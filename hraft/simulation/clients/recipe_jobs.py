@@ -65,7 +65,7 @@ async def lock(
     )
     if random.random() < 0.2:
         await wanted.holder()
-    with cancelled_after(program, random.choice(_PATIENCES_SECONDS)), program.wanting(name, wanted):
+    with cancelled_after(program, random.choice(_PATIENCES_SECONDS)), program.wanting(name, wanted._contender):
         async with wanted as fence:
             program.hold(wanted.lease, began_at_seconds, name, limit)
             queued_count = len(program.world.history.queue(_queue(name)))
@@ -119,9 +119,9 @@ async def elect(program: Program, random: Random) -> None:
     """Lead for a while."""
     election, began_at_seconds = program.client.elect("election", ttl_seconds=program.ttl_seconds), program.now_seconds
     try:
-        with cancelled_after(program, random.choice(_PATIENCES_SECONDS)), program.wanting("election", election._lock):
+        with cancelled_after(program, random.choice(_PATIENCES_SECONDS)), program.wanting("election", election._contender):
             fence = await election.campaign(program.name, random.choice((None, 0, 5)))
-            program.hold(election._lock.lease, began_at_seconds, "election")
+            program.hold(election._contender.lease, began_at_seconds, "election")
             await election.proclaim(f"{program.name} is ready")
             await asyncio.sleep(random.uniform(0, 6))
             with program.write() as write:
@@ -172,14 +172,14 @@ async def _run_job(program: Program, random: Random, period: int) -> None:
             world.report(Violation(rule, f"{program.name}: period {period}{detail}"))
 
     try:
-        with program.wanting(name, run._lock):
+        with program.wanting(name, run._job.contender):
             async with run as is_mine:
                 if not is_mine:
                     world.marks["a job was done already"] += 1
                     if not successes:
                         broken("a job is only skipped if it has succeeded")
                     return
-                held = run._lock.lease
+                held = run._job.contender.lease
                 program.hold(held, began_at_seconds, name)
                 # A mark that is under way has the fence of an earlier holder, so none can arrive while this one holds.
                 if held.is_held and is_marked():
@@ -198,7 +198,7 @@ async def _run_job(program: Program, random: Random, period: int) -> None:
         if not is_marked():
             broken("a job whose block ends without an error is marked")
     except ClientError as error:
-        if ended_at_seconds is not None and not is_marked() and not held._is_lost and held.remaining_seconds > 0:
+        if ended_at_seconds is not None and not is_marked() and not held.is_lost and held.remaining_seconds > 0:
             broken("a finished job keeps its lock until it is marked", f": {error!r}")
         raise
     finally:

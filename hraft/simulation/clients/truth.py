@@ -21,6 +21,7 @@ from dataclasses import dataclass
 
 from hraft.client.errors import Closed, LockLost, Refused, Unavailable
 from hraft.client.mirrors import cache_format
+from hraft.client.recipes.lease_keeper import LeaseKeeper
 from hraft.client.recipes.leases import Lease
 from hraft.client.results import Change, KeyValue
 from hraft.kv.history import Event
@@ -55,7 +56,7 @@ class Write:
 @dataclass(frozen=True, slots=True)
 class _Claim:
     program: str
-    lease: Lease
+    lease: Lease | LeaseKeeper
     #: The name of the lock that it holds; empty for a plain lease.
     lock: str
     began_at_seconds: float
@@ -120,7 +121,7 @@ class Truth:
 
     # --- leases and locks ------------------------------------------------------------------------
 
-    def claim(self, program: str, lease: Lease, began_at_seconds: float, lock: str = "", limit: int = 1) -> None:
+    def claim(self, program: str, lease: Lease | LeaseKeeper, began_at_seconds: float, lock: str = "", limit: int = 1) -> None:
         """A program believes that it has a lease, and perhaps a lock with it, for as long as the lease says so."""
         self._claims.append(_Claim(program, lease, lock, began_at_seconds))
         holders = [claim.program for claim in self._standing_claims() if claim.lock == lock]

@@ -26,7 +26,6 @@ from hraft.client.drivers.interface import (
     NotSent,
     Patience,
     ResponseLost,
-    Task,
     response_timeout,
 )
 from hraft.lock_keys import LockHolder
@@ -47,7 +46,10 @@ class SimulatedClient(Client):
 
     def __init__(self, driver: SimulatedDriver, endpoints: str | Iterable[str], **options: Unpack[ClientOptions]) -> None:
         super().__init__(driver, endpoints, **options)
-        self._this_program = lambda description: LockHolder(driver.name, "user", "python", 1, driver.seconds(), description)
+        self._simulated = driver
+
+    def _describe(self, description: str) -> LockHolder:
+        return LockHolder(self._simulated.name, "user", "python", 1, self._simulated.seconds(), description)
 
     def _default_credentials(self) -> None:
         return None
@@ -78,7 +80,7 @@ class SimulatedDriver:
         self.disk: Disk = _Disk(servers)
         self._servers = servers
         self._chance = servers.world.stream(f"driver/{name}")
-        self._tasks: dict[asyncio.Task[None], Task] = {}
+        self._tasks: dict[asyncio.Task[None], None] = {}
         self._streams: dict[_Stream, None] = {}
         #: The idle connections to each address, and since when they are idle.
         self._pools: dict[str, deque[tuple[Connection, float]]] = defaultdict(deque)
@@ -100,10 +102,15 @@ class SimulatedDriver:
         if delay_seconds:
             self.loop.call_later(delay_seconds, self.start, task)
             return
-        started = Task(task)
-        running = self.loop.spawn(started.run())
-        self._tasks[running] = started
+        running = self.loop.spawn(task())
+        self._tasks[running] = None
         running.add_done_callback(self._tasks.pop)
+
+    def start_callback(self, task: BackgroundTask) -> None:
+        self.loop.spawn(task())
+
+    def call_from_finalizer(self, function: Callable[[], object]) -> None:
+        function()
 
     def shielded(self, work: Callable[[], object], timeout_seconds: float) -> None:
         work()
@@ -164,7 +171,7 @@ class SimulatedDriver:
                 pool.pop()[0].close()
 
     async def close(self) -> None:
-        tasks = [running for running, task in self._tasks.items() if not task.is_spared]
+        tasks = list(self._tasks)
         for task in tasks:
             task.cancel()
         try:

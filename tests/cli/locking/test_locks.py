@@ -23,6 +23,9 @@ class HeldLock:
     lease = SimpleNamespace(ttl_seconds=15.0, remaining_seconds=15.0)
     fence = Fence(b"job/lock-1", 1)
 
+    def new_scope(self, timeout_seconds):
+        return None
+
     async def acquire(self, wait_seconds: float | None) -> Fence:
         return self.fence
 
@@ -46,9 +49,10 @@ def test_keys_belong_to_the_command_from_its_start(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(locks, "leave_keys_to_child", lambda asked, _: is_running.append(asked))
     monkeypatch.setattr(processes, "adopt_orphans", lambda: None)
     monkeypatch.setattr(os, "posix_spawnp", spawn)
+    monkeypatch.setattr(locks, "Contender", lambda *_, **__: HeldLock())
     handlers = {number: signal.signal(number, signal.SIG_DFL) for number in (signal.SIGTSTP, signal.SIGTTIN)}
     try:
-        run(SimpleNamespace(lock=lambda *_, **__: HeldLock()), "lock", "job", "--", "true")
+        run(SimpleNamespace(), "lock", "job", "--", "true")
     finally:
         for number, handler in handlers.items():
             signal.signal(number, handler)

@@ -168,7 +168,10 @@ class MirrorTests(ClientTestCase):
 
     def test_an_unexpected_error_does_not_end_the_mirror(self) -> None:
         mirror = self.begun()
-        with patch.object(mirror, "_show", side_effect=LookupError("a defect")), self.assertLogs("hraft", "ERROR") as caught:
+        with (
+            patch.object(mirror._slot.follower, "_show", side_effect=LookupError("a defect")),
+            self.assertLogs("hraft", "ERROR") as caught,
+        ):
             self.cluster.apply(Set(b"flags/a", b"1"))
         self.assertIn("a defect", caught.output[0])
         self.cluster.advance(MIRROR_REFUSED_SECONDS)

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from unittest.mock import patch
 
 from hraft.client.errors import Closed
-from hraft.client.watch import Watch
+from hraft.client.watch_stream import WatchStream
 from hraft.kv.commands import Set, SetMany
 from tests.client.client_cases import ClientTestCase
 
@@ -32,7 +32,7 @@ class ClosingTests(ClientTestCase):
 
     def test_a_change_is_not_applied(self):
         mirror = self.begun()
-        with closing_after(Watch, "_read_line", mirror):
+        with closing_after(WatchStream, "_read_line", mirror):
             self.cluster.apply(Set(b"web/size", b"1"))  # The read of this one began before the patch.
             self.cluster.apply(Set(b"web/size", b"2"))
         self.assertEqual((["size"], "1", 1), (list(mirror), mirror["size"].text, mirror.revision))
@@ -41,15 +41,15 @@ class ClosingTests(ClientTestCase):
         mirror = self.begun()
         self.cluster.streams[0].protocol.dataReceived = lambda _: None
         self.cluster.apply(Set(b"web/size", b"1"))
-        with closing_after(mirror, "_read", mirror):
+        with closing_after(mirror._slot.follower, "_read", mirror):
             self.fails(Closed, mirror.sync())
         self.assertEqual(([], 0), (list(mirror), mirror.revision))
 
     def test_sync_does_not_convert_the_keys_that_were_waiting(self):
         self.cluster.apply(SetMany(tuple((b"web/unknown%d" % number, b"1") for number in range(101))))
         settings = self.begun(model=Settings)
-        settings._rests_until = 10
+        settings._slot.follower._rests_until = 10
         self.cluster.apply(Set(b"web/size", b"1"))
-        with closing_after(settings, "_locate", settings):
+        with closing_after(settings._slot.follower, "_locate", settings):
             self.fails(Closed, settings.sync())
         self.assertEqual(0, settings.value.size)

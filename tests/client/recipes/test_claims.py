@@ -1,8 +1,12 @@
 """Two tasks that share a lock object never use or release each other's acquisition."""
 
+from types import SimpleNamespace
+
+import pytest
 from twisted.internet.defer import Deferred
 
 from hraft import LockLost
+from hraft.client.recipes import claims
 from hraft.kv.commands import RevokeLease
 from tests.client.client_cases import ClientTestCase
 
@@ -99,3 +103,13 @@ class SharingTests(ClientTestCase):
 
     def test_a_block_whose_lease_the_program_has_revoked_has_lost_its_lock(self):
         self.fails(LockLost, self.block(lambda: self.lock.lease.revoke()))
+
+
+def test_an_exception_of_a_signal_handler_is_not_taken_for_that_of_a_context_variable(monkeypatch):
+    def interrupted(token):
+        raise RuntimeError("the token of this job has expired")
+
+    user = claims.User.present()
+    monkeypatch.setattr(claims, "_user", SimpleNamespace(get=lambda default: user, reset=interrupted))
+    with pytest.raises(RuntimeError, match="has expired"):
+        claims.User.present()

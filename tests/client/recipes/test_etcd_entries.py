@@ -54,7 +54,7 @@ class EtcdTests(QueueTestCase):
     def test_messages_name_the_holder_and_not_a_waiter(self):
         self.join_as_etcd()
         lock, told = self.client.lock("jobs"), []
-        lock._tell = told.append
+        lock._contender.tell = told.append
         self.assertEqual("the lock 'jobs' is held by etcd", str(self.fails(LockTimeout, lock.acquire(2), 3)))
         self.assertEqual(["waiting for the lock 'jobs', which is held by etcd"], told)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+from functools import partial
 from typing import Any
 
 from twisted.internet.defer import Deferred
@@ -51,6 +52,23 @@ class LeaseTests(ClientTestCase):
         self.cluster.advance(3)
         self.assertTrue(lease.is_held)
         lease._release()
+
+    def test_a_lease_that_was_seen_expired_stays_lost(self) -> None:
+        """The process is paused while a renewal succeeds. Unless the program has looked, it keeps the lease."""
+        for has_looked in (True, False):
+            losses, response = [], Deferred()
+            lease = self.done(self.client.lease(9))
+            lease.on_lost(partial(losses.append, "lost"))
+            self.cluster.faults.append(lambda received, d=response: d.addCallback(lambda _: self.cluster.answer(received)))
+            self.cluster.advance(3)
+            lease.start_keepalive()
+            self.cluster.advance(0)
+            lease._keeper.expires_at = 0
+            if has_looked:
+                self.assertFalse(lease.is_held)
+            response.callback(None)
+            self.assertEqual((not has_looked, ["lost"] * has_looked), (lease.is_held, losses))
+            lease._release()
 
     def test_all_leases(self) -> None:
         """The list of leases is read page by page."""

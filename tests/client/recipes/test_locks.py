@@ -15,7 +15,8 @@ from twisted.python.failure import Failure
 
 from hraft import limits
 from hraft.client.errors import ClientError, LockLost, LockTimeout
-from hraft.client.recipes.locks import Lock, this_program
+from hraft.client.recipes.contender import this_program
+from hraft.client.recipes.locks import Lock
 from hraft.client.routing import timeouts
 from hraft.client.transactions import Compare, Fence, Get, Put
 from hraft.client.twisted_client import TwistedClient
@@ -58,9 +59,9 @@ class LockTests(ClientTestCase):
         holder = self.done(second.holder())
         self.assertEqual((socket.gethostname(), os.getpid()), (holder.host, holder.process_id))
         told: list[str] = []
-        second._tell = told.append
+        second._contender.tell = told.append
         times = iter((50.0, 100.0))
-        second._describe = lambda: this_program(now=lambda: next(times))
+        second._contender.describe = lambda: this_program(now=lambda: next(times))
         waiting = self.begin(second.acquire())
         self.cluster.advance(3)
         self.assertEqual([f"waiting for the lock 'jobs', which is held by {holder}"], told)
@@ -77,7 +78,7 @@ class LockTests(ClientTestCase):
         """Those of hraft 0.1 store an empty value, and leaders store what they proclaim."""
         [lock] = self.locks(1)
         old = self.new_client().lock("jobs")
-        old._describe = None
+        old._contender.describe = None
         self.done(old.acquire())
         self.assertIn("is held by another client", str(self.fails(LockTimeout, lock.acquire(0))))
         election = self.new_client().elect("jobs")
@@ -177,8 +178,8 @@ class LockTests(ClientTestCase):
         lost: list[float] = []
         first.on_lost(lambda: lost.append(self.cluster.clock.seconds()))
         waiting = self.begin(second.acquire())
-        first._client._caller.endpoints.urls = first._client._caller.endpoints._order = ("http://nowhere:1",)
-        first._client._caller.endpoints.leader = None
+        first._contender.client._caller.endpoints.urls = first._contender.client._caller.endpoints._order = ("http://nowhere:1",)
+        first._contender.client._caller.endpoints.leader = None
         for _ in range(40):
             self.cluster.advance(0.5)
             self.assertFalse(first.is_held and second.is_held)
@@ -196,7 +197,7 @@ class LockTests(ClientTestCase):
         """If the holder was paused, it still believes that it has the lock, but the cluster rejects its writes."""
         first, second = self.locks(2)
         # The holder's clock stands still, and its timers do not fire, so it does not renew its lease.
-        driver, stopped = first._client._caller.driver, Clock()
+        driver, stopped = first._contender.client._caller.driver, Clock()
         driver._reactor, driver.seconds = stopped, stopped.seconds
         self.done(first.acquire())
         self.cluster.advance(10)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 
-from hraft import Compare, Put
+from hraft import BlockingClient, Compare, Put
 from hraft.client.errors import LockLost, LockTimeout, Refused, Unavailable
 from hraft.client.routing.scope import CLOSED
 from hraft.kv.commands import Delete, RevokeLease
@@ -28,6 +28,21 @@ class OnceTests(ClientTestCase):
 
     def ran(self, *periods):
         return [self.done(self.job(period, is_slow=False)) for period in periods]
+
+    def test_a_run_is_no_answer(self):
+        """`if client.once(...):` would run the job in every program."""
+        for client in (self.client, BlockingClient("localhost:1")):
+            with self.assertRaisesRegex(TypeError, "as is_mine"):
+                bool(client.once("mail", "1"))
+
+    def test_a_period_before_the_latest_one_is_logged(self):
+        self.assertEqual([True], self.ran("31122026"))
+        with self.assertLogs("hraft", "WARNING") as caught:
+            self.assertEqual([False, False], self.ran("31122026", "01012027"))
+        self.assertEqual(
+            ["skipped the period '01012027' of 'mail', because '31122026' is done already"],
+            [record.getMessage() for record in caught.records],
+        )
 
     def test_the_others_wait_until_the_period_is_done(self):
         """One key remains."""
@@ -66,7 +81,7 @@ class OnceTests(ClientTestCase):
     def test_closing_lets_the_successor_of_a_lost_job_begin(self):
         run = self.client.once("mail", "1")
         self.done(run.__aenter__())
-        run._lock.lease._release(is_lost=True)
+        run._job.contender.lease.end(is_lost=True)
 
         async def end():
             async with self.client:

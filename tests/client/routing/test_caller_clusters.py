@@ -121,7 +121,7 @@ class ReplacedClusterTests(ClientTestCase):
     def test_a_watch_ends(self) -> None:
         """It would miss the first changes of the new cluster."""
         watch = self.client.watch(prefix="")
-        self.done(watch._begin())
+        self.done(watch.__aenter__())
         self.done(self.client.put("a", "1"))
         self.done(watch._next())
         self.replace()

@@ -55,7 +55,7 @@ class EventLogTests(ClientTestCase):
         """Of many watches that continue at another node, one is logged."""
         watches = [self.client.watch("a") for _ in range(9)]
         for watch in watches:
-            self.done(watch._begin())
+            self.done(watch.__aenter__())
         with self.assertLogs("hraft", "INFO") as caught:
             following = [self.begin(watch.__anext__()) for watch in watches]
             self.cluster.kill(0)

@@ -230,6 +230,6 @@ def test_one_stopped_node_costs_no_lock(cluster: ProcessCluster, who: str) -> No
             assert 1 == client.put(f"a/{number}", "1").version
             assert client.get(f"a/{number}") is not None
         # Without any response since the node was stopped, the locks would be lost by then.
-        renewed_at = stopped_at + locks[0]._wrapped._ttl_seconds + 1
+        renewed_at = stopped_at + locks[0]._contender._ttl_seconds + 1
         wait_until(lambda: time.monotonic() > renewed_at, "the time to live of every lease is over")
         assert [True] * 6 == [lock.is_held for lock in locks]

@@ -79,8 +79,8 @@ CLIENTS = (
         "C23a",
         "a waiter misses a departure between its read of the queue and its watch",
         "client/recipes/lock_queue",
-        "watch(first, since=self._revision)",
-        "watch(first)",
+        "changes(keys, self._revision)",
+        "changes(keys, None)",
     ),
     bug(
         "C23b",

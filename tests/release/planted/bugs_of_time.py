@@ -110,7 +110,7 @@ RECIPES = (
         "C13b",
         "the holder of a lock does not notice that its key was deleted",
         "client/recipes/lock_queue",
-        "        self.lease._key = self.key\n",
+        "        self.lease.key = self.key\n",
         "",
         unseen=_NO_INTRUDER,
     ),

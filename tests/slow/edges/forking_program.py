@@ -92,7 +92,7 @@ def change_to(number):
 
 def reconnect():
     client._wrapped._caller.driver._idle.clear()
-    settings._wrapped._watch._stream.close()
+    settings._slot.follower._watch._stream.close()
 
 
 logged, changes = SimpleQueue(), SimpleQueue()
@@ -114,7 +114,7 @@ try:
     writer.revoke(lease.id)
     changes.get(timeout=60)
     wait_for_log("on_lost")
-    BlockingClient("localhost:1").mirror("nowhere/")
+    unreachable = BlockingClient("localhost:1").mirror("nowhere/")
     wait_for_log("no node serves requests")
     may_import = True  # In a validator, and to explain a damaged certificate.
     change_to(14)

@@ -57,7 +57,7 @@ def test_nobody_reads(client):
     """`on_change` is called all the same, and may call `sync`."""
     seen = SimpleQueue()
     mirror = client.mirror("unread/", on_change=lambda _: seen.put(mirror.sync() or mirror["a"].text))
-    blocking_driver.run(mirror._wrapped._attempted.wait(60))
+    blocking_driver.run(mirror._slot.follower.attempted.wait(60))
     client.put("unread/a", "1")
     assert "1" == seen.get(timeout=60)
 
@@ -87,7 +87,7 @@ def test_a_wrong_value_at_the_start(client):
     block = client.mirror("wrong/", model=Settings)
     with pytest.raises(InvalidSettings), block:
         pass
-    assert not block._wrapped._followers
+    assert not block._slot.follower.followers
     settings = client.mirror("wrong/", model=Settings)
     with pytest.raises(InvalidSettings, match="wrong/first"):
         _ = settings.value
@@ -121,7 +121,7 @@ def test_started_without_nodes(node, monkeypatch):
     node.kill()
     with BlockingClient(node.url, deadline_seconds=0.1) as client:
         mirror = client.mirror("late/")
-        attempted, waits = mirror._wrapped._attempted, []
+        attempted, waits = mirror._slot.follower.attempted, []
         wait = attempted.wait
         monkeypatch.setattr(attempted, "wait", lambda seconds: waits.append(seconds) or wait(seconds))
         try:
@@ -148,13 +148,18 @@ client.put("forked/a", "parent")
 mirror, changes = client.mirror("forked/"), SimpleQueue()
 assert "parent" == mirror["a"].text
 client.mirror("forked/", on_change=changes.put).sync()
+alone = BlockingClient(sys.argv[1]).mirror("forked/")  # Only the mirror refers to its client.
+alone.sync()
 if child := os.fork():
     assert 0 == os.waitpid(child, 0)[1]
 else:
     while changes.empty():  # Nobody reads the mirror, or even has it.
         client.put("forked/b", "")
+    while "b" not in alone:
+        os.sched_yield()
     os._exit(0)
 client.close()
+alone.close()
 
 @dataclass
 class Settings:
@@ -177,12 +182,12 @@ while _thread._count():  # Those of the mirrors.
 client = BlockingClient(sys.argv[1])
 client.get("forked/a")
 assert not _thread._count(), "a thread that waits for the interpreter would make the child hang"
-parent = client._wrapped
+parent = client._wrapped._caller
 if child := ctypes.PyDLL(None).fork():  # As uWSGI does it.
     assert 0 == os.waitpid(child, 0)[1]
 else:
     client.get("forked/a")
-    os._exit(client._wrapped is parent)
+    os._exit(client._wrapped._caller is parent)
 """
 
 
@@ -211,7 +216,7 @@ with client.mirror("outage/", model=Settings, start_timeout_seconds=3600, on_cha
     print("loaded", flush=True)
     input()
     if not os.fork():
-        type(plain._wrapped)._sync = type(typed._wrapped)._sync = None  # It would wait for a node.
+        type(plain._slot.follower).sync = None  # It would wait for a node.
         print(plain["number"].text, typed.value.number, 0 < typed.age_seconds < 3600, flush=True)
         print(changes.get().events[0].previous.text, typed.value.number, flush=True)
         os._exit(0)
@@ -238,11 +243,11 @@ def test_a_child_has_the_content_of_its_parent_in_an_outage_and_catches_up(node)
 
 def test_the_first_read_does_not_wait_for_nodes_that_are_known_to_be_down(node, client, monkeypatch):
     mirror = client.mirror("down/")
-    blocking_driver.run(mirror._wrapped._attempted.wait(60))
+    blocking_driver.run(mirror._slot.follower.attempted.wait(60))
     node.kill()
     try:
-        wait_until(lambda: mirror._wrapped._is_cut_off(1), "the mirror misses its node")
-        monkeypatch.setattr(mirror._wrapped, "_sync", None)
+        wait_until(lambda: mirror._slot.follower.is_cut_off(1), "the mirror misses its node")
+        monkeypatch.setattr(mirror._slot.follower, "sync", None)
         assert {} == dict(mirror)
     finally:
         node.start()

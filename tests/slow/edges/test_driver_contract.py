@@ -22,7 +22,7 @@ from hraft import AsyncioClient, BlockingClient, Closed, LockLost, TwistedClient
 from hraft.client.drivers.blocking import run
 from hraft.client.drivers.interface import OWN_CONNECTION, NotSent, ResponseLost
 from tests.support import certificates
-from tests.support.processes import PATIENCE_SECONDS
+from tests.support.processes import PATIENCE_SECONDS, wait_until
 
 
 async def waking_only_schedules(client):
@@ -67,7 +67,7 @@ async def closing_in_on_lost(client):
     async def lose(callback):
         lease = await client.lease(1)
         lease.on_lost(callback)
-        lease._expires_at = 0
+        lease._keeper.expires_at = 0
         lease.start_keepalive()
 
     await closing_in_a_callback(client, lose)
@@ -238,7 +238,7 @@ def test_a_holder_is_told_although_the_program_has_cancelled_all_tasks(hraft_nod
             await asyncio.sleep(0)
             for task in asyncio.all_tasks() - {asyncio.current_task()}:
                 task.cancel()
-            lease._expires_at = 0
+            lease._keeper.expires_at = 0
             await asyncio.wait_for(lost.wait(), PATIENCE_SECONDS)
 
     in_asyncio(main())
@@ -259,14 +259,25 @@ def test_a_block_that_was_never_left_goes_on_without_a_reference(hraft_node, may
     """Python promises that a collected ExitStack calls nothing."""
     with BlockingClient() as client:
         managers = [client.lock("lock", ttl_seconds=3600), client.once("job", "1"), client.lease(3600)]
-        lease = managers[2]._wrapped
+        lease = managers[2]._keeper
         for manager in managers:
             enter(manager)
-        scopes = [managers[0]._wrapped._acquisition.scope, managers[1]._wrapped._lock._acquisition.scope, lease._scope]
+        scopes = [managers[0]._contender.acquisition.scope, managers[1]._job.contender.acquisition.scope, lease.scope]
         del manager, managers
         gc.collect()
         assert [scope.reason for scope in scopes] == [None] * 3
         assert client.lock("lock").holder()
+
+
+def test_a_with_statement_that_never_calls_its_exit_releases_the_lock_and_logs_that(hraft_node, may_block, caplog):
+    """These are the steps of the statement if a signal handler raises an exception just before `__exit__`."""
+    with BlockingClient() as client:
+        lock = client.lock("interrupted", ttl_seconds=3600)
+        leave = lock.__exit__
+        lock.__enter__()
+        del leave
+        wait_until(lambda: not lock.holder(), "the lock is released")
+    assert "releasing the lock with the key b'interrupted/" in caplog.text
 
 
 def test_an_acquired_lock_needs_no_reference(hraft_node, may_block):

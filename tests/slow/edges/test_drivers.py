@@ -388,7 +388,7 @@ class Tests(TestCase):
         async with TwistedClient({endpoint!r}) as client:
             await client.put("t", "1")
             watch = client.watch("t")
-            await watch._begin()
+            await watch.__aenter__()
             unfinished = Deferred.fromCoroutine(watch.__anext__())
             unfinished.addErrback(lambda failure: failure.trap(StopAsyncIteration))
             lease = (await client.lease(10)).start_keepalive()
@@ -442,7 +442,7 @@ def test_fork(endpoint: str) -> None:
 PRELOADED = """
 import os, sys, hraft
 from queue import SimpleQueue
-from hraft import BlockingClient, Closed
+from hraft import BlockingClient
 client = BlockingClient(sys.argv[1])
 lock, election, watch = client.lock("preload"), client.elect("preload"), client.watch("preload/key")
 begun, closed = client.watch("preload/key"), client.watch("preload/key")
@@ -469,10 +469,9 @@ else:
     changes.get(timeout=60)
     assert "2" == mirror["ey"].text
     assert [] == list(closed)
-    try:
-        next(leaders)
-    except Closed as error:
-        assert "after the fork" in str(error), error
+    election.campaign("child")
+    assert b"child" == next(leaders).value
+    election.resign()
 election.campaign("me")
 assert b"me" == election.leader().value
 election.resign()

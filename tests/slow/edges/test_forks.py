@@ -34,7 +34,7 @@ def test_threads_do_nothing_that_a_child_could_inherit_half_done(cluster, model,
 
 PRELUDE = """
 import os, signal, threading, time
-from hraft.client import blocking_client
+from hraft.client.blocking_handles import forks as handles
 from hraft.client.drivers import forks
 from hraft.client.drivers.blocking import BlockingDriver
 from hraft.client.drivers.tls import TlsFiles
@@ -124,18 +124,19 @@ with forks.delaying_forks(3600):
     in_child(lambda: in_child(lambda: None))
 """,
     "a fork while another thread begins anew after the last one": """
-class Slow(blocking_client.Wrapper):
+class Slow(handles.Inherited):
     def _after_fork(self):
         if threading.current_thread().name == "first":
             entered.set()
             forking.wait()
 
-slow = Slow(object)
-blocking_client._process_id = 0
-threading.Thread(target=blocking_client._check_process, name="first", daemon=True).start()
+slow = Slow()
+slow._follow_forks()
+handles._process_id = 0
+threading.Thread(target=handles.check_process, name="first", daemon=True).start()
 entered.wait()
 os.register_at_fork(after_in_parent=lambda: signal.alarm(20))
-in_child(blocking_client._check_process)
+in_child(handles.check_process)
 """,
 }
 

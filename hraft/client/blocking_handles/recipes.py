@@ -1,0 +1,138 @@
+"""The blocking forms of leases, locks, jobs and elections."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from types import TracebackType
+from typing import TYPE_CHECKING
+
+from hraft.client.blocking_handles.methods import Wrapper, blocking, check_place, ending, run_in
+from hraft.client.drivers.blocking import clean_up, run
+from hraft.client.drivers.blocks import block_of, owning_block
+from hraft.client.errors import ClientError
+from hraft.client.recipes.elections import ElectionHandle, Incumbent, LeaderElection, ObservationHandle
+from hraft.client.recipes.leases import Lease, LeaseHandle
+from hraft.client.recipes.locks import Lock, LockHandle
+from hraft.client.recipes.once import JobHandle, JobRun
+from hraft.client.transactions import Fence
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+
+class BlockingLease(Wrapper[Lease], LeaseHandle):
+    """A blocking Lease. `with lease:` renews it in a thread, and revokes it at the end."""
+
+    def __init__(self, create: Callable[[], Lease]) -> None:
+        self._wrapped = create()
+        super().__init__(self._wrapped._keeper)
+
+    renew = blocking(Lease.renew)
+    revoke = ending(Lease.revoke)
+    ended = blocking(Lease.ended)
+
+    def __enter__(self) -> Self:
+        self._keeper.scope.end_with(block_of(self))
+        return self.start_keepalive()
+
+    @owning_block
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        self.revoke()
+
+
+class BlockingLock(Wrapper[Lock], LockHandle):
+    """A blocking Lock. `with client.lock("name") as fence:` acquires and releases it."""
+
+    def __init__(self, create: Callable[[], Lock]) -> None:
+        self._wrapped = create()
+        super().__init__(self._wrapped._contender)
+
+    release = ending(Lock.release)
+    holder = blocking(Lock.holder)
+    txn = blocking(Lock.txn)
+    put = blocking(Lock.put)
+
+    def acquire(self, timeout_seconds: float | None = None) -> Fence:
+        """Wait for the lock. See `Lock.acquire`."""
+        check_place()
+        return run_in(self._contender.new_scope(timeout_seconds), self._contender.acquire)
+
+    @property
+    def lease(self) -> BlockingLease:
+        """The lease of the lock. Raises LockLost if there is none."""
+        return BlockingLease(lambda: self._wrapped.lease)
+
+    def __enter__(self) -> Fence:
+        check_place()
+        return run_in(self._contender.new_block().end_with(block_of(self)), self._contender.enter)
+
+    @owning_block
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        check_place()
+        clean_up(self._contender.leave(has_failed=kind is not None))
+
+
+class BlockingJobRun(Wrapper[JobRun], JobHandle):
+    """A blocking JobRun. After a fork, only the parent marks the period as done."""
+
+    def __init__(self, create: Callable[[], JobRun]) -> None:
+        self._wrapped = create()
+        super().__init__(self._wrapped._job)
+
+    txn = blocking(JobRun.txn)
+    put = blocking(JobRun.put)
+
+    def __enter__(self) -> bool:
+        check_place()
+        return run_in(self._job.contender.new_block().end_with(block_of(self)), self._job.enter)
+
+    @owning_block
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        check_place()
+        clean_up(self._job.finish(has_succeeded=kind is None))
+
+
+class BlockingElection(Wrapper[LeaderElection], ElectionHandle):
+    """A blocking LeaderElection, for candidates and observers."""
+
+    def __init__(self, create: Callable[[], LeaderElection]) -> None:
+        self._wrapped = create()
+        super().__init__(self._wrapped._contender)
+
+    proclaim = blocking(LeaderElection.proclaim)
+    txn = blocking(LeaderElection.txn)
+    resign = ending(LeaderElection.resign)
+    leader = blocking(LeaderElection.leader)
+
+    def campaign(self, value: str | bytes, timeout_seconds: float | None = None) -> Fence:
+        """Wait to become the leader, and proclaim `value`. Raises the errors of `Lock.acquire`."""
+        check_place()
+        return run_in(self._contender.new_scope(timeout_seconds), partial(self._campaign, value=value))
+
+    def observe(self) -> _BlockingObservation:
+        """Iterate over the leaders and the values that they proclaim, beginning with the current one. `with` closes it."""
+        return _BlockingObservation(self._contender.client, self._contender.name)
+
+
+class _BlockingObservation(ObservationHandle, Iterator["Incumbent | None"]):
+    """A blocking Observation."""
+
+    def __next__(self) -> Incumbent | None:
+        check_place()
+        last = self._last
+        try:
+            return run(self._next())
+        except StopAsyncIteration:
+            raise StopIteration from None
+        except ClientError:
+            raise
+        except BaseException:
+            self._rewind(last)
+            raise
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        self.close()

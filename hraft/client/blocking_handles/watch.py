@@ -1,0 +1,73 @@
+"""`BlockingWatch`: a watch for `with` and `for`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from types import TracebackType
+from typing import TYPE_CHECKING
+
+from hraft.client.blocking_handles.forks import Inherited
+from hraft.client.blocking_handles.methods import Wrapper, blocked_loop, check_place
+from hraft.client.drivers.blocking import run
+from hraft.client.drivers.blocks import block_of, owning_block
+from hraft.client.results import Change
+from hraft.client.watch import Watch
+
+if TYPE_CHECKING:
+    from typing_extensions import Self
+
+
+class BlockingWatch(Wrapper[Watch], Inherited, Iterator[Change]):
+    """A blocking Watch, for `with` and `for`. `close` can be called in any thread.
+
+    Without `since`, it begins with its `with` block, or without a block when it is created.
+    """
+
+    def __init__(self, create: Callable[[], Watch]) -> None:
+        self._create = create
+        self._open()
+        self._follow_forks()
+        if not blocked_loop():  # A server may import a module in its event loop, and use the watch in a thread.
+            run(self._stream.mark())
+
+    def _open(self) -> None:
+        self._wrapped = self._create()
+        self._stream = self._wrapped._stream
+
+    def _after_fork(self) -> None:
+        parent = self._stream
+        self._open()
+        self._stream.continue_after(parent)
+
+    @property
+    def revision(self) -> int | None:
+        """All changes up to this revision were delivered."""
+        return self._stream.revision
+
+    def close(self) -> None:
+        """Close the connection. A thread that waits for a change gets the end of the iteration."""
+        self._stream.close()
+
+    def __enter__(self) -> Self:
+        check_place()
+        self._stream.scope.end_with(block_of(self))
+        run(self._stream.begin())
+        return self
+
+    @owning_block
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
+        self._stream.close()
+
+    def __next__(self) -> Change:
+        check_place()
+        stream = self._stream
+        stream.check_idle()
+        taken_revision = stream.taken_revision
+        try:
+            change = run(stream.next_change())
+            if change is None:
+                raise StopIteration
+            return change
+        except BaseException:
+            stream.rewind(taken_revision)
+            raise

@@ -1,0 +1,268 @@
+"""`Contender`: one participant of a lock, with its acquisitions and blocks. Locks, elections and jobs are built on it."""
+
+from __future__ import annotations
+
+import getpass
+import os
+import socket
+import sys
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from math import inf
+from typing import TypeVar, cast
+
+from hraft import limits
+from hraft.client.calls import Calls, ScopedCalls, calls_of
+from hraft.client.errors import LockLost
+from hraft.client.recipes.acquisition import Acquisition, Terms
+from hraft.client.recipes.claims import Claims, User
+from hraft.client.recipes.lease_keeper import LeaseKeeper
+from hraft.client.recipes.lock_queue import first_holder, queue_prefix, read_queue
+from hraft.client.results import TxnResult
+from hraft.client.routing.scope import ABANDONED, DROPPED, Scope
+from hraft.client.transactions import Comparison, Fence, Operation, Ttl, to_bytes, to_integer, to_seconds, to_text
+from hraft.lock_keys import LockHolder
+from hraft.operating_system.files import user_id
+
+# `getuser` would import it during the first `acquire`. Python can ignore the exception of a signal handler in an import.
+with suppress(ImportError):  # Windows has none.
+    import pwd  # noqa: F401
+
+T = TypeVar("T")
+
+
+def this_program(description: str = "", program: str = "", now: Callable[[], float] = time.time) -> LockHolder:
+    """Return what other clients learn about this program: its name, but not its arguments, which may contain secrets."""
+    path = program or (sys.argv or [""])[0]
+    if os.path.basename(path) == "__main__.py":  # python -m PACKAGE
+        path = os.path.dirname(path)
+    name = os.path.basename(path)
+    try:
+        user = getpass.getuser()
+    except (KeyError, OSError, ImportError):  # In a container, the user may have no name.
+        user = str(user_id())
+    is_script = name not in ("", "-", "-c", "-m")
+    return LockHolder(socket.gethostname(), user, name if is_script else "python", os.getpid(), now(), description)
+
+
+class Contender:
+    """Acquires a lock again and again, for one task or thread at a time. See `Lock` for the arguments and the rules."""
+
+    def __init__(
+        self,
+        client: Calls,
+        name: str | bytes,
+        ttl_seconds: Ttl,
+        *,
+        kind: str = "lock",
+        description: str = "",
+        limit: int = 1,
+        timeout_seconds: float | None = None,
+        raise_if_lost: bool = False,
+        describe: Callable[[str], LockHolder] = this_program,
+    ) -> None:
+        """`kind` is a part of the name of its keys. `describe` returns what they say about this program."""
+        self.client = client
+        self.name = to_bytes(name, "the name of a lock")
+        self._ttl_seconds = to_seconds(ttl_seconds)
+        #: Describes this program. The key of an election has the proclaimed value instead.
+        self.describe = partial(describe, to_text(description, "description")) if kind == "lock" else None
+        self.limit = to_integer(limit, "limit")
+        if not 1 <= self.limit <= limits.LOCK_HOLDERS_COUNT:
+            raise ValueError(f"limit must be between 1 and {limits.LOCK_HOLDERS_COUNT}, and not {limit}")
+        if not isinstance(timeout_seconds, int | float | None):
+            raise TypeError(f"timeout_seconds must be a number or None, and not {timeout_seconds!r:.80}")
+        if timeout_seconds is not None and not timeout_seconds >= 0:
+            raise ValueError(f"timeout_seconds must be 0 or more, and not {timeout_seconds}; None waits without limit")
+        self._timeout_seconds = timeout_seconds
+        self._raises_if_lost = raise_if_lost
+        #: The callbacks of `on_lost` for each later acquisition.
+        self._callbacks: list[Callable[[], object]] = []
+        #: Called with a sentence if the lock is held by another client for more than a moment.
+        self.tell: Callable[[str], object] = partial(calls_of(client).scope.log.write, "info", "%s")
+        self.prefix = queue_prefix(self.name, kind)
+        self._latest: Acquisition | None = None
+        #: One acquisition and one block at a time. A block lasts even if its lock is lost, so nobody lends it another fence.
+        self._acquisitions, self._blocks = Claims(), Claims()
+
+    @property
+    def calls(self) -> ScopedCalls:
+        """The present calls of the client."""
+        return calls_of(self.client)
+
+    @property
+    def acquisition(self) -> Acquisition | None:
+        """The latest acquisition, until it is released. A child process has none of its parent's."""
+        latest = self._latest
+        return latest if latest is not None and latest.process_id == os.getpid() else None
+
+    @property
+    def display_name(self) -> str:
+        """The name for messages."""
+        return repr(self.name.decode("utf-8", "backslashreplace"))
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the lock is held, as far as the client knows. Only `txn` and `put` are certain."""
+        return (acquisition := self.acquisition) is not None and acquisition.is_held
+
+    @property
+    def _held(self) -> Acquisition:
+        if (acquisition := self.acquisition) is None or not acquisition.is_held:
+            raise LockLost(f"the lock {self.display_name} is not held")
+        return acquisition
+
+    @property
+    def fence(self) -> Fence:
+        """The fencing token. Raises LockLost if the lock is not held."""
+        return cast(Fence, self._held.fence)
+
+    @property
+    def lease(self) -> LeaseKeeper:
+        """The lease of the lock. Raises LockLost if there is none."""
+        if (acquisition := self.acquisition) is None or acquisition.lease is None:
+            raise LockLost(f"the lock {self.display_name} is not held")
+        return acquisition.lease
+
+    def on_lost(self, callback: Callable[[], object]) -> None:
+        """Call `callback` if the present acquisition is lost, or without one, if any later one is."""
+        acquisition = self.acquisition
+        if acquisition is None or acquisition.lease is None or acquisition.scope.reason in (ABANDONED, DROPPED):
+            self._callbacks.append(callback)
+        else:
+            acquisition.lease.on_lost(callback)
+
+    async def holder(self) -> LockHolder | None:
+        """Return the first holder of the lock, or None if it is free."""
+        queue, _ = await read_queue(self.calls, self.prefix)
+        return await first_holder(self.calls, self.prefix, queue)
+
+    async def txn(
+        self, then: Sequence[Operation], compare: Sequence[Comparison] = (), otherwise: Sequence[Operation] = ()
+    ) -> TxnResult:
+        """Execute a transaction only if the lock is still held. Raises LockLost if it is not; then nothing was done."""
+        return await self._held.txn(then, compare, otherwise)
+
+    # --- acquiring and releasing -----------------------------------------------------------------
+
+    def new_scope(self, timeout_seconds: float | None = None) -> Scope:
+        """Return the scope for an acquisition or a block. Within a block, it ends with that."""
+        block, in_block = self._blocks.first
+        scope = (block if block and User.present().works_for(in_block) else self.calls.scope).child()
+        seconds = self._timeout_seconds if timeout_seconds is None else timeout_seconds
+        scope.timeout_at = inf if seconds is None else scope.driver.seconds() + seconds
+        return scope
+
+    async def acquire(self, scope: Scope, value: bytes = b"") -> Fence:
+        """Wait for the lock in a scope from `new_scope`. See `Lock.acquire`."""
+        terms = Terms(self.display_name, self.prefix, self._ttl_seconds, self.limit, self.describe, value, self.tell)
+        acquisition = Acquisition(self.calls, scope, terms)
+        try:
+            await self._claim(acquisition)
+            fence, lease = await acquisition.acquire()
+            if scope.driver.is_blocking:  # A callback may acquire the lock again for its block.
+                lease.on_lost(User.present().delegate)
+            lost = "lost the lock %s: its lease has ended, or its key was deleted"
+            lease.on_lost(partial(scope.log.write, "warning", lost, terms.name))
+            for callback in tuple(self._callbacks):
+                lease.on_lost(callback)
+            return fence
+        except BaseException:
+            self._forget(acquisition)
+            scope.end(ABANDONED)
+            raise
+
+    async def _claim(self, acquisition: Acquisition) -> None:
+        """Make this the present acquisition. Raises RuntimeError if the object is in use."""
+        user, (_, in_block), earlier = User.present(), self._blocks.first, self.acquisition
+        if in_block is None or user.works_for(in_block):
+            if earlier is not None and earlier.fence is not None and not earlier.is_held:
+                await earlier.release()
+            if self._acquisitions.take(acquisition.scope, user):
+                self._latest = acquisition
+                return
+        user.refused_for = self._claimed[0]
+        raise self._in_use()
+
+    @property
+    def _claimed(self) -> tuple[Scope | None, User | None]:
+        block = self._blocks.first
+        return self._acquisitions.first if block[0] is None else block
+
+    def _has_refused(self, user: User) -> bool:
+        """Return whether a release comes from a user that has not got this object. The next holder may have it by then."""
+        scope, holder = self._claimed
+        if scope is None or holder is user:
+            return False
+        if user.refused_for is scope:
+            user.refused_for = None
+            return True
+        return getattr(sys.exc_info()[1], "refusing_lock_id", None) == id(self)
+
+    def _in_use(self) -> RuntimeError:
+        acquisition, name = self.acquisition, self.display_name
+        is_awaited = acquisition is not None and acquisition.fence is None
+        problem = f"another call already waits for the lock {name}" if is_awaited else f"the lock {name} is already held"
+        error = RuntimeError(f"{problem} with this object: create one with client.lock() for each task or thread")
+        vars(error)["refusing_lock_id"] = id(self)
+        return error
+
+    async def release(self) -> None:
+        """Give the lock back, unless the calling task or thread was refused this object."""
+        if self._has_refused(User.present()):
+            text = "the lock %s is not released, because another task or thread uses its object"
+            self.calls.scope.log.write("warning", text, self.display_name)
+        else:
+            await self.give_back()
+
+    async def give_back(self) -> None:
+        """Release the lock or leave its queue, for any task or thread."""
+        if (acquisition := self.acquisition) is not None:
+            try:
+                await acquisition.release()
+            finally:
+                if acquisition.scope.reason is not None:  # Otherwise this was interrupted, and the program may repeat it.
+                    self._forget(acquisition)
+
+    def _forget(self, acquisition: Acquisition) -> None:
+        if self.acquisition is acquisition:
+            self._latest = None
+
+    # --- blocks ----------------------------------------------------------------------------------
+
+    def new_block(self) -> Scope:
+        """Return the scope for a `with` block."""
+        block, in_block = self._blocks.first
+        if block is not None and self.acquisition is None and in_block is User.present():
+            block.end(ABANDONED)  # The program has called `release` in place of `__exit__`.
+        return self.new_scope()
+
+    async def enter(self, block: Scope) -> Fence:
+        """Begin a block, and wait for the lock."""
+        return await self.begin_block(block, lambda: self.acquire(block.child()))
+
+    async def begin_block(self, block: Scope, begin: Callable[[], Awaitable[T]]) -> T:
+        """Begin a block, and return the result of `begin`. Raises RuntimeError if the object is in use."""
+        try:
+            if not self._blocks.take(block, User.present()):
+                raise self._in_use()
+            return await begin()
+        except BaseException:
+            block.end(ABANDONED)
+            raise
+
+    async def leave(self, has_failed: bool) -> None:
+        """End a block. Raises LockLost if that was requested, and does not hide another exception."""
+        (block, _), acquisition = self._blocks.first, self.acquisition
+        try:
+            is_checked = self._raises_if_lost and not has_failed
+            if is_checked and acquisition is not None and not await acquisition.confirm():
+                raise LockLost(f"the lock {self.display_name} was lost before the end of its block")
+        finally:
+            try:
+                await self.give_back()
+            finally:
+                if block is not None:
+                    block.end(ABANDONED)
