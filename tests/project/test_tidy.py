@@ -15,7 +15,13 @@ from tests.support.paths import ROOT
 
 GLANCE_LINES_COUNT = 8
 MACHINE_PATH = re.compile(r"/(home|root|work|Users|usr/local|opt)/|/tmp/(?!\.\.\.)")
-REAL_PROCESSES = ("tests/slow/process", "tests/long/process", "tests/release/integrations", "tests/support/processes.py")
+REAL_PROCESSES = (
+    "tests/slow/process",
+    "tests/long/process",
+    "tests/release/integrations",
+    "tests/support/processes.py",
+    "tests/support/contacts",
+)
 #: Code that waits outside of any reactor.
 OWN_THREADS = ("hraft/contrib/outages.py", "hraft/cli/operating/dev.py", "hraft/operating_system/windows_files.py")
 #: Calls that block the reactor or make a run unrepeatable, and the folders that may use them.
