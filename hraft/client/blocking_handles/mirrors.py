@@ -34,6 +34,8 @@ _CACHE_SECONDS = 3.0
 _CONVERSION_SECONDS = 10.0
 #: A child that does not read a mirror connects after this time. By then, a daemon has forked again and closed its descriptors.
 _AFTER_FORK_SECONDS = 1.0
+#: How long the first read in a child waits for a node, before it takes the content of the parent.
+_INHERITED_SECONDS = 0.25
 
 
 class BlockingSlot(FollowerSlot[F], Inherited):
@@ -83,6 +85,7 @@ class BlockingSlot(FollowerSlot[F], Inherited):
         if not follower.followers:
             self.start()
         if follower.has_inherited:
+            run(follower.attempted.wait(_INHERITED_SECONDS))
             self._is_read = True
             return follower
         caller = follower.caller

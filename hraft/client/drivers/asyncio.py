@@ -116,26 +116,18 @@ class AsyncioDriver:
         if delay_seconds:
             loop = self._delayed[task] = asyncio.get_running_loop()
             loop.call_later(delay_seconds, self._start_delayed, task)
-            return
-        has_begun = False
-
-        async def run() -> None:
-            nonlocal has_begun
-            has_begun = True
-            await task()
-
-        def ended(_: object) -> None:
-            if not has_begun:  # The program has cancelled it before its first step, so it could not start itself again.
-                self.start(task, _RESTART_SECONDS)
-
-        _start_task(run, self._tasks).add_done_callback(ended)
+        else:
+            _start_task(task, self._tasks, partial(self.start, task, _RESTART_SECONDS))
 
     def _start_delayed(self, task: BackgroundTask) -> None:
         if self._delayed.pop(task, None):
             self.start(task)
 
     def start_callback(self, task: BackgroundTask) -> None:
-        _start_task(task, _callbacks)
+        _start_task(task, _callbacks, partial(self.start, partial(self._start_callback_again, task), _RESTART_SECONDS))
+
+    async def _start_callback_again(self, task: BackgroundTask) -> None:
+        self.start_callback(task)
 
     def call_from_finalizer(self, function: Callable[[], object]) -> None:
         function()  # Latches and responses turn to their event loops by themselves.
@@ -285,12 +277,26 @@ class AsyncioDriver:
                     stream.close()
 
 
-def _start_task(work: BackgroundTask, tasks: set[asyncio.Task[None]]) -> asyncio.Task[None]:
-    """Start a task, and keep it in a set while it runs: an event loop has only weak references to its tasks."""
-    task = asyncio.ensure_future(work())
+def _start_task(work: BackgroundTask, tasks: set[asyncio.Task[None]], start_again: Callable[[], None]) -> None:
+    """Start a task, and keep it in a set while it runs: an event loop has only weak references to its tasks.
+
+    If the program cancels the task before its first step, `work` cannot notice that, and `start_again` is called.
+    """
+    has_begun = False
+
+    async def run() -> None:
+        nonlocal has_begun
+        has_begun = True
+        await work()
+
+    def ended(task: asyncio.Task[None]) -> None:
+        tasks.discard(task)
+        if not has_begun:
+            start_again()
+
+    task = asyncio.ensure_future(run())
     tasks.add(task)
-    task.add_done_callback(tasks.discard)
-    return task
+    task.add_done_callback(ended)
 
 
 class _Request(aiohttp.ClientRequest):

@@ -27,11 +27,11 @@ from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from math import inf
 from time import sleep
-from typing import Any, TypeVar
+from typing import Any, TypeAlias, TypeVar
 from urllib.parse import urlsplit
 from weakref import ref
 
-from hraft.client.drivers.descriptors import CheckedReader, adopt, check_all, is_own, is_readable, leave_sockets_to_parent
+from hraft.client.drivers.descriptors import CheckedReader, adopt, check_all, is_own, is_readable
 from hraft.client.drivers.disk import RealDisk
 from hraft.client.drivers.forks import NETWORK_SECONDS, delaying_forks, prepare_for_threads
 from hraft.client.drivers.interface import (
@@ -72,10 +72,12 @@ _THREAD_END_SECONDS = 0.2
 _NO_DELAY = nullcontext()
 
 T = TypeVar("T")
+#: Connections without a request, newest last, for each scheme and host, with the time when they became idle.
+_Pool: TypeAlias = "dict[str, list[tuple[http.client.HTTPConnection, float]]]"
 
 atexit.register(check_all)
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=leave_sockets_to_parent)
+#: The idle connections of each driver that was not closed. The collector would close them without a check of their descriptors.
+_pools: dict[ref[BlockingDriver], _Pool] = {}
 
 
 def run(call: Coroutine[Any, Any, T]) -> T:
@@ -155,8 +157,8 @@ class BlockingDriver:
         for name in ("idna", "punycode"):  # Otherwise the thread of the first look-up would import them.
             codecs.lookup(name)
         self._files = files
-        #: Connections without a request, newest last, for each scheme and host, with the time when they became idle.
-        self._idle: dict[str, list[tuple[http.client.HTTPConnection, float]]] = {}
+        self._idle: _Pool = {}
+        _pools[ref(self, lambda reference: _close_idle(_pools.pop(reference)))] = self._idle
         #: The responses that are not finished, by their id. Not a WeakSet: other threads can change this while it is read, and an
         #: exception of a signal handler would be lost in the callbacks of a WeakSet.
         self._streams: dict[int, ref[_ResponseStream]] = {}
@@ -248,12 +250,10 @@ class BlockingDriver:
             if (stream := reference()) is not None:
                 stream.close()
         self.close_idle_connections()
+        _pools.pop(ref(self), None)
 
     def close_idle_connections(self, url: str | None = None) -> None:
-        for origin, connections in tuple(self._idle.items()):
-            with suppress(IndexError):  # One at a time, because other threads take them, too.
-                while url is None or f"{url}/".startswith(f"{origin}/"):
-                    _close(connections.pop()[0])
+        _close_idle(self._idle, url)
 
     def forget(self, stream: _ResponseStream) -> bool:
         """Return True to the first thread that calls this for a response."""
@@ -392,6 +392,13 @@ def _shut_down(opened: socket.socket) -> None:
     except OSError as error:
         if error.errno is None:  # A signal handler has raised it.
             raise
+
+
+def _close_idle(pool: _Pool, url: str | None = None) -> None:
+    for origin, connections in tuple(pool.items()):
+        with suppress(IndexError):  # One at a time, because other threads take them, too.
+            while url is None or f"{url}/".startswith(f"{origin}/"):
+                _close(connections.pop()[0])
 
 
 def _close(connection: http.client.HTTPConnection) -> None:

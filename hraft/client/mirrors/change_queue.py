@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from threading import Lock
 
@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from hraft.client.drivers.interface import NoThread
 from hraft.client.results import Change, Event
-from hraft.client.routing.callbacks import call_back
+from hraft.client.routing.callbacks import call_back, finish_callback
 from hraft.client.routing.scope import Scope
 
 #: When so much has arrived while changes are waiting, they become one. So a callback that hangs does not use up the memory.
@@ -75,8 +75,9 @@ class ChangeQueue:
                     return
                 change = self._waiting.popleft()
             try:
-                if (finish := call_back(self._scope, partial(callback, change), self._name)) is not None:
-                    await finish()
+                result = call_back(self._scope, partial(callback, change), self._name)
+                if isinstance(result, Awaitable):
+                    await finish_callback(self._scope, result, self._name)
             except BaseException:  # The next change starts a new task.
                 self._is_delivering = False
                 raise

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from itertools import count
@@ -18,7 +18,7 @@ import msgspec
 from hraft.client.calls import Calls, ScopedCalls
 from hraft.client.drivers.interface import NoThread
 from hraft.client.errors import ClientError, LeaseLost, LeaseNotFound, Refused
-from hraft.client.routing.callbacks import call_back, log_failure
+from hraft.client.routing.callbacks import call_back, finish_callback, log_failure
 from hraft.client.routing.clusters import has_same_ids
 from hraft.client.routing.outcomes import decode_write
 from hraft.client.routing.scope import ABANDONED, CLIENT_REFUSED_SECONDS, DROPPED, RELEASED, Scope
@@ -264,8 +264,10 @@ class LeaseKeeper:
                 callback = self._callbacks.popleft()
             except IndexError:
                 return
-            if (finish := call_back(self.scope, callback, f"on_lost of the lease {self.id}")) is not None:
-                self._driver.start_callback(finish)
+            name = f"on_lost of the lease {self.id}"
+            result = call_back(self.scope, callback, name)
+            if isinstance(result, Coroutine):  # A task or a Deferred runs by itself.
+                self._driver.start_callback(partial(finish_callback, self.scope, result, name))
 
 
 async def grant_lease(client: ScopedCalls, ttl_seconds: Ttl, scope: Scope) -> LeaseKeeper:

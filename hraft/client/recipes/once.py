@@ -155,7 +155,9 @@ class JobHandle:
         return self._job.contender.fence
 
     def __bool__(self) -> NoReturn:
-        raise TypeError("the result of `once` is no answer: use `with client.once(...) as is_mine:`, and then `if is_mine:`")
+        raise TypeError(
+            "the result of `once` has no truth value: use `with client.once(...) as is_mine:`, and then `if is_mine:`"
+        )
 
 
 class JobRun(JobHandle):

@@ -2,34 +2,32 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import partial
 from importlib import import_module
 
 from hraft.client.drivers.forks import delaying_exit
-from hraft.client.drivers.interface import BackgroundTask
 from hraft.client.errors import Closed
 from hraft.client.routing.scope import Scope
 
 
-def call_back(scope: Scope, callback: Callable[[], object], name: str) -> BackgroundTask | None:
-    """Call a callback now, and log its exception under this name.
-
-    If its result is awaitable, return the rest of its work, which must run in a task from `Driver.start_callback`.
-    """
+def call_back(scope: Scope, callback: Callable[[], object], name: str) -> object:
+    """Call a callback now, and return its result. Log its exception under this name."""
     try:
         with delaying_exit():
-            result = callback()
+            return callback()
     except Exception as error:
         log_failure(scope, name, error)
         return None
-    return partial(_finish, scope, result, name) if isinstance(result, Awaitable) else None
 
 
-async def _finish(scope: Scope, result: Awaitable[object], name: str) -> None:
+async def finish_callback(scope: Scope, result: Awaitable[object], name: str) -> None:
+    """Await the result of a callback, and log its exception. Call this in a task from `Driver.start_callback`."""
+    asyncio = sys.modules.get("asyncio")
     try:
-        await result
+        # A task that the callback has started may cancel all others, and must not be cancelled through this one.
+        await (asyncio.shield(result) if asyncio is not None and asyncio.isfuture(result) else result)
     except Exception as error:
         log_failure(scope, name, error)
 

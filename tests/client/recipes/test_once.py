@@ -29,7 +29,7 @@ class OnceTests(ClientTestCase):
     def ran(self, *periods):
         return [self.done(self.job(period, is_slow=False)) for period in periods]
 
-    def test_a_run_is_no_answer(self):
+    def test_a_run_has_no_truth_value(self):
         """`if client.once(...):` would run the job in every program."""
         for client in (self.client, BlockingClient("localhost:1")):
             with self.assertRaisesRegex(TypeError, "as is_mine"):

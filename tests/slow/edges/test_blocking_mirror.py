@@ -191,9 +191,27 @@ else:
 """
 
 
-def test_forks(node):
+FIRST_READ = """
+import os, sys
+from hraft import BlockingClient
+from hraft.client.blocking_handles import mirrors
+
+mirrors._AFTER_FORK_SECONDS = mirrors._INHERITED_SECONDS = 3600
+client = BlockingClient(sys.argv[1])
+mirror = client.mirror("first/")
+mirror.sync()
+if child := os.fork():
+    assert 0 == os.waitpid(child, 0)[1]
+else:
+    client.put("first/a", "new")
+    os._exit("a" not in mirror)
+"""
+
+
+@pytest.mark.parametrize("program", [FORKS, FIRST_READ], ids=["forks", "first read"])
+def test_forks(node, program):
     """A child follows changes by itself, and never shares the connections of its parent."""
-    command = [sys.executable, "-W", "ignore:This process:DeprecationWarning", "-c", FORKS, node.url]
+    command = [sys.executable, "-W", "ignore:This process:DeprecationWarning", "-c", program, node.url]
     ended = subprocess.run(command, capture_output=True, text=True, check=False)
     assert (0, "") == (ended.returncode, ended.stderr)
 

@@ -21,8 +21,10 @@ from twisted.internet.defer import maybeDeferred
 from hraft import AsyncioClient, BlockingClient, Closed, LockLost, TwistedClient
 from hraft.client.drivers.blocking import run
 from hraft.client.drivers.interface import OWN_CONNECTION, NotSent, ResponseLost
+from hraft.client.results import Event
 from tests.support import certificates
 from tests.support.processes import PATIENCE_SECONDS, wait_until
+from tests.support.requirements import needs_posix
 
 
 async def waking_only_schedules(client):
@@ -236,12 +238,70 @@ def test_a_holder_is_told_although_the_program_has_cancelled_all_tasks(hraft_nod
             lost, lease = asyncio.Event(), (await client.lease(1)).start_keepalive()
             lease.on_lost(lost.set)
             await asyncio.sleep(0)
-            for task in asyncio.all_tasks() - {asyncio.current_task()}:
-                task.cancel()
+            _cancel_other_tasks()
             lease._keeper.expires_at = 0
             await asyncio.wait_for(lost.wait(), PATIENCE_SECONDS)
 
     in_asyncio(main())
+
+
+def _cancel_other_tasks():
+    for task in asyncio.all_tasks() - {asyncio.current_task()}:
+        task.cancel()
+
+
+@pytest.mark.parametrize("kind", ["on_lost", "on_change"])
+def test_a_task_that_a_callback_returns_is_not_cancelled_through_the_client(hraft_node, kind):
+    async def main():
+        main_task, ended = asyncio.current_task(), asyncio.get_running_loop().create_future()
+
+        async def shut_down():
+            for _ in range(3):  # Until the client awaits this task, if it does.
+                await asyncio.sleep(0)
+            for task in asyncio.all_tasks() - {asyncio.current_task(), main_task}:
+                task.cancel()
+            await asyncio.sleep(0)
+
+        def callback(*_):
+            task = asyncio.create_task(shut_down())
+            task.add_done_callback(ended.set_result)
+            return task
+
+        async with AsyncioClient() as client, client.mirror("a", on_change=callback if kind == "on_change" else None):
+            lease = await client.lease(3600)
+            if kind == "on_lost":
+                lease.on_lost(callback)
+            await client.put("a", "1")
+            lease._keeper.lose()
+            assert not (await asyncio.wait_for(ended, PATIENCE_SECONDS)).cancelled()
+
+    in_asyncio(main())
+
+
+def test_on_change_goes_on_if_its_task_is_cancelled_before_its_first_step(hraft_node):
+    async def main():
+        changed = asyncio.Event()
+        async with AsyncioClient() as client, client.mirror("a", on_change=lambda _: changed.set()) as mirror:
+            follower = mirror._slot.follower
+            follower._changes.add(1, [Event("delete", b"a", 1, None, None)])
+            follower._changes.deliver()
+            _cancel_other_tasks()
+            await asyncio.wait_for(changed.wait(), PATIENCE_SECONDS)
+
+    in_asyncio(main())
+
+
+@needs_posix
+def test_a_collected_client_leaves_a_file_alone_that_has_taken_the_number_of_its_socket(hraft_node, may_block, tmp_path):
+    client = BlockingClient()
+    client.get("a")
+    [[(connection, _)]] = client._wrapped._caller.driver._idle.values()
+    number = connection.sock.fileno()
+    with (tmp_path / "file").open("w") as file:
+        os.dup2(file.fileno(), number)
+    del client, connection
+    gc.collect()
+    os.close(number)
 
 
 def _enter_in_a_function(manager):
