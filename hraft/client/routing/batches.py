@@ -127,7 +127,7 @@ class Batches:
         self._scope = scope
         self._driver = driver = scope.driver
         #: The refusals by a node that its parts would get, too. Without a login, a proxy may add one on the paths that it knows.
-        self._shared_statuses = (401, 421, 429) if has_login else (421, 429)
+        self._shared_statuses = (401, 421) if has_login else (421,)
         self._exchange = exchange
         #: With more calls in progress than this, use `send`.
         self.alone_count: float = _ALONE_THREADS_COUNT if driver.is_blocking else _ALONE_COUNT
@@ -301,7 +301,7 @@ class Batches:
                 self._proven.discard(refusal.url)
                 self._note_failure(refusal.url)
             return True
-        if refusal.cluster is not None and refusal.status in self._shared_statuses:
+        if refusal.status == 429 or (refusal.cluster is not None and refusal.status in self._shared_statuses):
             return True
         self._proven.discard(refusal.url)
         self._alone_until[refusal.url] = self._driver.seconds() + _REFUSED_SECONDS

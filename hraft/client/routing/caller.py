@@ -239,7 +239,7 @@ class Caller:
         except NoResponse as error:
             await hedge.take_over(error, deadline)
             raise
-        if response.status >= 500:
+        if response.status >= 500 or response.status == 429:
             await hedge.take_over(NoResponse(f"status {response.status}"), deadline)
         return response
 
@@ -325,8 +325,8 @@ class _Call:
         waited_until = self._driver.seconds() if request.is_renewal else None
         ways = Round(caller.endpoints, request.is_write, request.is_redirected and caller.endpoints.note_write())
         while True:
-            has_failing_node, retry_after, full_error = False, None, ""
-            full_refusal = None
+            responses: list[Response] = []
+            of_full_node, full_error = None, ""
             while (way := ways.next()) is not None:
                 verdict, response = await self._attempt(ways, way)
                 if verdict is Verdict.FINAL and response is not None:
@@ -345,14 +345,14 @@ class _Call:
                 # A node that redirects on request has not failed, even if the redirect leads nowhere: it can still forward.
                 has_redirected = way.may_redirect and response is not None and response.status in (307, 421)
                 self._attempt_failed(way.url, verdict, has_redirected)
-                has_failing_node |= response is not None and response.status != 429
-                if response is not None and problem_document(response).get("code") in FULL_NODE_CODES:
-                    retry_after, full_error = response.headers.get("retry-after", ""), self._last_error
-                    full_refusal = error_from(response)
-            self._refusal_of_full_node = full_refusal
+                if response is not None:
+                    responses.append(response)
+                    if problem_document(response).get("code") in FULL_NODE_CODES:
+                        of_full_node, full_error = response, self._last_error
+            self._refusal_of_full_node = None if of_full_node is None else error_from(of_full_node)
             if full_error:  # It says more than the error of a node that is down.
                 self._last_error = caller.last_error = full_error
-            await self._pause(has_failing_node, retry_after)
+            await self._pause(responses, of_full_node)
             ways = Round(caller.endpoints, request.is_write)
 
     async def _wait_for_connection(self) -> bool:
@@ -557,19 +557,22 @@ class _Call:
             if not self._request.is_repeatable:
                 raise self._deadline_error()
 
-    async def _pause(self, has_failing_node: bool, retry_after: str | None) -> None:
-        """Pause after a round. Raises Unavailable or OutcomeUnknown if the call should not go on.
-
-        `has_failing_node` means that a node has responded with an error other than a limit. `retry_after` is the header of a
-        node that is full.
-        """
+    async def _pause(self, responses: list[Response], of_full_node: Response | None) -> None:
+        """Pause after a round with these responses. Raises Unavailable or OutcomeUnknown if the call should not go on."""
         now, seconds = self._driver.seconds(), self._scope.back_off(self._rounds_count)
-        if retry_after is not None:
+        remaining_seconds = self._deadline - now
+        if of_full_node is not None:
+            asked_seconds = min(of_full_node.retry_after_seconds, LONGEST_WAIT_SECONDS)
             seconds = max(
-                seconds, busy_pause_seconds(retry_after, self._rounds_count, self._deadline - now, self._driver.random())
+                seconds, busy_pause_seconds(asked_seconds, self._rounds_count, remaining_seconds, self._driver.random())
             )
-        elif has_failing_node:
-            self._reconnect(now)
+        elif responses:
+            if any(response.status != 429 for response in responses):
+                self._reconnect(now)
+            # A member of a cluster is asked again soon, because an election takes less than the second that it asks for.
+            asked_seconds = min(0.0 if response.cluster else response.retry_after_seconds for response in responses)
+            # There must be time for another attempt, and a watch, which may have no deadline, must not sleep for hours.
+            seconds += min(asked_seconds, remaining_seconds / 2, self._caller.timeouts.deadline_seconds, LONGEST_WAIT_SECONDS)
         self._rounds_count += 1
         if now + seconds >= self._deadline:
             raise self._deadline_error()

@@ -30,8 +30,6 @@ class Verdict(Enum):
     UNKNOWN = auto()
 
 
-#: Codes with status 429 of requests that will be accepted later, or by another node.
-_TEMPORARY = ("too_many_watchers", "too_many_backups", "too_many_logins")
 #: The errors that the store itself gives as the result of a write. A session keeps them, and returns them for each retry.
 _RESULTS_OF_THE_STORE = frozenset(
     {"condition_failed", "key_not_found", "lease_not_found", "not_a_number"}
@@ -43,7 +41,9 @@ def classify(status: int, problem: dict[str, Any], is_write: bool) -> Verdict:
     """Classify a response by its status and its problem document."""
     if status in (307, 308, 421):
         return Verdict.REDIRECT
-    if status in (408, 502, 503, 504) or problem.get("code") in _TEMPORARY:
+    if status == 429 and str(problem.get("code")) not in _RESULTS_OF_THE_STORE:
+        return Verdict.RETRY
+    if status in (408, 502, 503, 504):
         is_certain = not is_write or problem.get("outcome") == "not done"
         return Verdict.RETRY if is_certain else Verdict.UNKNOWN
     if status >= 500:

@@ -114,7 +114,6 @@ def pause_seconds(rounds_count: int, chance: float) -> float:
     return longest * (0.5 + chance / 2)
 
 
-def busy_pause_seconds(retry_after: str, rounds_count: int, remaining_seconds: float, chance: float) -> float:
-    """Return the pause after a full node has sent this Retry-After. It grows with the rounds, but leaves time for more."""
-    asked_seconds = int(retry_after) if retry_after.isdecimal() and len(retry_after) < 4 else 1
-    return min(asked_seconds * min(1 + rounds_count, _BUSY_ROUNDS_COUNT), remaining_seconds / 8) * (1 + chance)
+def busy_pause_seconds(asked_seconds: float, rounds_count: int, remaining_seconds: float, chance: float) -> float:
+    """Return the pause after a full node has asked for one. It grows with the rounds, but leaves time for more."""
+    return min(max(1.0, asked_seconds) * min(1 + rounds_count, _BUSY_ROUNDS_COUNT), remaining_seconds / 8) * (1 + chance)

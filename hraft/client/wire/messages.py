@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping
+from email.utils import parsedate_to_datetime
 from typing import Any
 
 import msgspec
@@ -54,6 +56,18 @@ class Response(Struct, frozen=True):
     def cluster(self) -> str | None:
         """The cluster of the node. None if its release does not report it."""
         return self.headers.get("x-hraft-cluster")
+
+    @property
+    def retry_after_seconds(self) -> float:
+        """The pause that Retry-After asks for, or 0. A date is compared with the clock of the sender, if that is known."""
+        text = self.headers.get("retry-after", "")
+        if text.isdecimal():
+            return float(text)
+        try:
+            now = parsedate_to_datetime(self.headers["date"]).timestamp() if "date" in self.headers else time.time()
+            return max(0.0, parsedate_to_datetime(text).timestamp() - now)
+        except (ValueError, OverflowError):
+            return 0.0
 
 
 def problem_document(response: Response) -> dict[str, Any]:

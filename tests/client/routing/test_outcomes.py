@@ -31,7 +31,8 @@ NOT_DONE, MAYBE = {"outcome": "not done"}, {"outcome": "unknown"}
         (504, {}, LATER, UNKNOWN),
         (500, {}, UNKNOWN, UNKNOWN),
         (500, NOT_DONE, FINAL, FINAL),
-        (429, {"code": "too_many_watchers"}, LATER, UNKNOWN),
+        (429, {}, LATER, LATER),
+        (429, {"code": "too_many_watchers"}, LATER, LATER),
         (429, {"code": "too_many_leases", **NOT_DONE}, FINAL, FINAL),
     ],
 )
