@@ -39,6 +39,13 @@ class RecipeTests(ClientTestCase):
         registered.addErrback(lambda _: None).cancel()
         self.assertEqual([], self.done(self.names["addresses"](other, "web")))
 
+    def test_a_registration_ends_with_its_client(self) -> None:
+        registered = self.begin(self.names["register"](self.client, "web", "10.0.0.1:80"))
+        self.cluster.advance(1)
+        self.done(self.client.close())
+        self.cluster.advance(1)
+        self.assertIsNone(self.successResultOf(registered))
+
     def test_a_cron_job(self) -> None:
         """Each day runs once, also if a machine is late, and the job has one key."""
         days: list[str] = []
