@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 import site
+import ssl
 import subprocess
 import sys
 import sysconfig
@@ -17,6 +18,8 @@ from pathlib import Path
 import pytest
 
 import hraft
+from tests.support import certificates
+from tests.support.pages import first_block
 from tests.support.paths import ROOT
 
 FOLDERS = ("benchmarks", "docs", "hraft", "tests", "twisted")
@@ -142,6 +145,71 @@ def test_pytest_plugin_of_an_installed_wheel(wheel: Path, tmp_path: Path) -> Non
     python = str(environment_with(wheel, tmp_path / "fresh"))
     (tmp_path / "test_application.py").write_text(TEST_OF_AN_APPLICATION)
     assert "1 passed" in run(python, "-m", "pytest", "-p", "no:twisted", "test_application.py", cwd=tmp_path)
+
+
+def test_pytest_does_not_warn_if_hraft_is_imported_first(wheel: Path, tmp_path: Path) -> None:
+    """pytest wants to rewrite the assertions of each package that has a plugin."""
+    python = str(environment_with(wheel, tmp_path / "fresh"))
+    (tmp_path / "test_application.py").write_text("def test_nothing(): pass")
+    script = "import hraft, pytest; raise SystemExit(pytest.main(['-W', 'error::pytest.PytestAssertRewriteWarning']))"
+    assert "1 passed" in run(python, "-c", script, cwd=tmp_path)
+
+
+PROGRAM_OF_A_CLIENT = """
+import asyncio, sys
+from dataclasses import dataclass
+from importlib.util import find_spec
+from hraft import AsyncioClient, CertificateUnusable
+
+@dataclass
+class Settings:
+    page_size: int = 20
+
+async def main(url, ca, cert, key, other_key):
+    assert not any(map(find_spec, ["twisted.internet", "cryptography", "click"]))
+    async with AsyncioClient(url, cacert=ca, cert=cert, key=key) as client:
+        async with client.mirror("web/", model=Settings, cache="cache") as settings:
+            lock = client.lock("lock")
+            async with lock:
+                await lock.put("web/page_size", str(await client.increment("runs")))
+            await settings.sync()
+            print(settings.value)
+    for files in ({"cacert": "missing.pem"}, {"cacert": key}, {"cert": cert, "key": other_key}, {"cert": key, "key": key}):
+        try:
+            AsyncioClient(url, **files)
+        except CertificateUnusable as error:
+            assert all(path in str(error) for path in files.values())
+            print("refused:", error)
+
+asyncio.run(main(*sys.argv[1:]))
+"""
+
+
+def test_an_installation_of_the_client_alone(sdist: Path, tmp_path: Path, cluster) -> None:
+    """The commands of the manual, in a new environment. They need a package index."""
+    made, own, ca = certificates.node("localhost", "127.0.0.1"), certificates.client(), certificates.ca()
+    cluster.context = ssl.create_default_context(cafile=ca)
+    cluster.certificates_of = lambda _: [f"--cert={made.certificate}", f"--key={made.key}", f"--cacert={ca}"]
+    [node] = cluster.start(1, "--inmem")
+    venv.create(tmp_path / "fresh", with_pip=True, symlinks=True)
+    programs = tmp_path / "fresh" / "bin"
+    arguments = (f"https://{node.http_address}", ca, own.certificate, own.key, made.key)
+
+    def check(commands: list[str], program: str, number: int) -> None:
+        for name, *words in map(str.split, commands):
+            run(str(programs / name), *words, cwd=sdist)
+        printed = run(str(programs / "python"), "-c", program, *arguments, cwd=tmp_path)
+        assert printed.startswith(f"Settings(page_size={number})\n")
+        assert 4 == printed.count("refused:"), printed
+
+    blocking = re.sub(r"async |await |asyncio\.run", "", PROGRAM_OF_A_CLIENT).replace("AsyncioClient", "BlockingClient")
+    check(first_block("deploying.md", "Installing only the client").strip().splitlines(), blocking, 1)
+    page = (ROOT / "docs" / "deploying.md").read_text("utf-8")
+    check(re.findall(r"For `AsyncioClient`, also run `(.+?)`", page), PROGRAM_OF_A_CLIENT, 2)
+    # The plugin is active in each run of pytest.
+    run(str(programs / "pip"), "install", "-c", "constraints.txt", "pytest", cwd=sdist)
+    (tmp_path / "test_application.py").write_text("def test_nothing(): pass")
+    assert "1 passed" in run(str(programs / "pytest"), "test_application.py", cwd=tmp_path)
 
 
 def test_plugin_of_an_editable_install(sdist: Path, tmp_path: Path) -> None:

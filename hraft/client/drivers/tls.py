@@ -7,6 +7,7 @@ import ssl
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
+from importlib.util import find_spec
 
 from hraft.client.drivers.forks import delaying_forks
 from hraft.errors import CertificateUnusable
@@ -86,6 +87,9 @@ class TlsFiles:
                 chain, key = certificates_in(_read(self.cert)), key_in(_read(self.key))
             return _context(authorities, chain, key)
         except (OSError, ValueError) as error:  # ssl.SSLError is an OSError.
+            unusable = CertificateUnusable(f"cacert {self.cacert}, cert {self.cert}, key {self.key}: {error}")
+            if find_spec("cryptography") is None:  # An installation of the client alone.
+                raise unusable from error
             # Finds the file and the reason, or the certificate of the key after others, but is slow to import.
             from cryptography.hazmat.primitives.serialization import Encoding
 
@@ -96,7 +100,7 @@ class TlsFiles:
             try:
                 return _context(authorities, ordered, key)
             except OSError:
-                raise CertificateUnusable(f"cacert {self.cacert}, cert {self.cert}, key {self.key}: {error}") from error
+                raise unusable from error
 
 
 def _read(path: str) -> bytes:
