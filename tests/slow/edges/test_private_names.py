@@ -19,6 +19,7 @@ from socket import socket
 from typing import NamedTuple
 
 import pytest
+import yaml
 from aiohttp import TCPConnector
 from h2.config import H2Configuration
 from h2.connection import H2Connection
@@ -26,7 +27,7 @@ from twisted.internet.endpoints import HostnameEndpoint
 from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.ssl import CertificateOptions
 from twisted.internet.task import Clock
-from twisted.internet.tcp import Connection
+from twisted.internet.tcp import Connection, Port
 from twisted.internet.testing import MemoryReactorClock, StringTransport
 from twisted.protocols.tls import BufferingTLSTransport, TLSMemoryBIOFactory
 from twisted.web.client import HTTPConnectionPool
@@ -72,6 +73,13 @@ def epoll_reactor(cleanups):
     return reactor
 
 
+def listening_port(cleanups):
+    port = Port(0, Factory(), interface="127.0.0.1", reactor=MemoryReactorClock())
+    port.startListening()
+    cleanups.callback(port.socket.close)
+    return port
+
+
 #: Returns an object of each class whose names are set by its constructor.
 INSTANCES = {
     "aiohttp.TCPConnector": lambda cleanups: TCPConnector(loop=cleanups.enter_context(closing(new_event_loop()))),
@@ -79,6 +87,7 @@ INSTANCES = {
     "twisted.internet.endpoints.HostnameEndpoint": lambda cleanups: HostnameEndpoint(MemoryReactorClock(), "node_1", 11000),
     "twisted.internet.epollreactor.EPollReactor": epoll_reactor,
     "twisted.internet.tcp.Connection": lambda cleanups: Connection(cleanups.enter_context(socket()), None, Clock()),
+    "twisted.internet.tcp.Port": listening_port,
     "twisted.protocols.tls.BufferingTLSTransport": tls_connection,
 }
 #: What hraft relies on in these objects. IDNA rejects the name of the endpoint.
@@ -118,6 +127,8 @@ CALLERS = {
     "_tlsShutdownFinished": fail_a_tls_handshake,
     "_receive_headers_frame": receive_a_request_and_goaway,
     "_receive_goaway_frame": receive_a_request_and_goaway,
+    "fetch_flow_collection_start": partial(yaml.safe_load, "[]"),
+    "scan_flow_scalar": partial(yaml.safe_load, "'a'"),
 }
 
 
