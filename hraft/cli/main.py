@@ -201,6 +201,9 @@ def _with_advice(error: click.NoSuchOption) -> click.NoSuchOption:
     arguments = [] if error.ctx is None else [each for each in error.ctx.command.params if isinstance(each, click.Argument)]
     if error.ctx is None or not arguments or error.possibilities:
         return error
+    if (error.ctx.command.name, error.option_name) == ("get", "--prefix"):  # As in etcdctl.
+        message = f"{error.message.rstrip('.')}; `hraft ls PREFIX` prints the keys with a prefix"
+        return click.NoSuchOption(error.option_name, message, ctx=error.ctx)
     example = " ".join((error.ctx.command_path, "--", *(each.make_metavar(error.ctx) for each in arguments)))
     message = f"{error.message.rstrip('.')}; write -- before arguments that begin with -, for example: {example}"
     return click.NoSuchOption(error.option_name, message, error.possibilities, error.ctx)

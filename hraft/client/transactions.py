@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 from math import ceil, isfinite
 from operator import index
-from typing import Literal, NoReturn, SupportsIndex, TypeAlias
+from typing import Generic, Literal, NoReturn, SupportsIndex, TypeAlias, TypeVar
 
 from msgspec import Struct
 
@@ -20,6 +20,7 @@ Target: TypeAlias = Literal["value", "version", "create_revision", "mod_revision
 Relation: TypeAlias = Literal["=", "!=", "<", ">"]
 #: A time to live. Fractions of a second are rounded up.
 Ttl: TypeAlias = float | timedelta
+_Operand = TypeVar("_Operand")
 
 
 def to_bytes(given: str | bytes, what: str = "a key or value") -> bytes:
@@ -28,7 +29,10 @@ def to_bytes(given: str | bytes, what: str = "a key or value") -> bytes:
         return given.encode()
     if isinstance(given, bytes | bytearray | memoryview):
         return bytes(given)
-    raise TypeError(f"{what} must be str or bytes, and not {_shown(given)}; convert it first, for example with str()")
+    way_out = "convert it first, for example with str()"
+    if isinstance(given, dict | list | tuple | set):
+        way_out = "encode a value with json.dumps(), and read several keys by their prefix, or with a transaction"
+    raise TypeError(f"{what} must be str or bytes, and not {_shown(given)}; {way_out}")
 
 
 def to_integer(given: object, what: str) -> int:
@@ -75,7 +79,7 @@ class Comparison(Struct, frozen=True):
         raise TypeError("the cluster evaluates a comparison, so it has no truth value here; pass several as a list")
 
 
-class _Side:
+class _Side(Generic[_Operand]):
     """The left side of a comparison, with Python's comparison operators."""
 
     def __init__(self, key: bytes, target: Target, is_prefix: bool) -> None:
@@ -91,16 +95,16 @@ class _Side:
         wanted = "bytes or text" if self._target == "value" else "a whole number"
         raise TypeError(f"{self._target} is compared to {wanted}, and not to {operand!r}")
 
-    def __eq__(self, operand: object) -> Comparison:  # type: ignore[override]
+    def __eq__(self, operand: _Operand) -> Comparison:  # type: ignore[override]
         return self._to("=", operand)
 
-    def __ne__(self, operand: object) -> Comparison:  # type: ignore[override]
+    def __ne__(self, operand: _Operand) -> Comparison:  # type: ignore[override]
         return self._to("!=", operand)
 
-    def __lt__(self, operand: object) -> Comparison:
+    def __lt__(self, operand: _Operand) -> Comparison:
         return self._to("<", operand)
 
-    def __gt__(self, operand: object) -> Comparison:
+    def __gt__(self, operand: _Operand) -> Comparison:
         return self._to(">", operand)
 
     __hash__ = None  # type: ignore[assignment]
@@ -114,11 +118,11 @@ class Compare:
 
     def __init__(self, key: str | bytes, is_prefix: bool = False) -> None:
         named = to_bytes(key, "a key")
-        self.value = _Side(named, "value", is_prefix)
-        self.version = _Side(named, "version", is_prefix)
-        self.create_revision = _Side(named, "create_revision", is_prefix)
-        self.mod_revision = _Side(named, "mod_revision", is_prefix)
-        self.lease = _Side(named, "lease", is_prefix)
+        self.value: _Side[str | bytes] = _Side(named, "value", is_prefix)
+        self.version: _Side[int] = _Side(named, "version", is_prefix)
+        self.create_revision: _Side[int] = _Side(named, "create_revision", is_prefix)
+        self.mod_revision: _Side[int] = _Side(named, "mod_revision", is_prefix)
+        self.lease: _Side[int] = _Side(named, "lease", is_prefix)
 
 
 class Put(Struct, frozen=True):

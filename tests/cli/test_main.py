@@ -94,6 +94,11 @@ class WrongCommandLineTests(TestCase):
             self.assertIn(f"write -- before arguments that begin with -, for example: {example}", " ".join(result.stderr.split()))
             self.assertIn(example, CliRunner().invoke(main, ["--json", *words], prog_name="hraft").stderr)
 
+    def test_get_with_a_prefix_names_ls(self) -> None:
+        result, _ = run(None, "get", "--prefix", "web/")
+        self.assertEqual(2, result.exit_code)
+        self.assertIn("`hraft ls PREFIX`", " ".join(result.stderr.split()))
+
     def test_usage_errors_show_the_usage_by_default(self) -> None:
         """For people, with the usage; and a group alone is asking for help."""
         result, _ = run(None, "get")

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
 
-from hraft import AsyncioClient, BlockingClient, BlockingMirror, Mirror
+from hraft import AsyncioClient, BlockingClient, BlockingMirror, Compare, Mirror
 
 
 @dataclass
@@ -27,3 +27,9 @@ def with_threads(client: BlockingClient) -> bool:
     with flags, client.mirror("web/", model=Settings, cache="web.cache") as settings, client.elect("a").observe() as leaders:
         _ = settings.value.typo, next(leaders)  # type: ignore[attr-defined]
         return settings.value.dark
+
+
+def with_comparisons(client: BlockingClient) -> None:
+    client.txn([Compare("a").version == 1, Compare("a").value != "1", Compare("a").value < b"1"])
+    client.txn([Compare("a").version == "1"])  # type: ignore[list-item]
+    client.txn([Compare("a").value > 1])  # type: ignore[operator]

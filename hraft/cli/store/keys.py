@@ -187,6 +187,8 @@ def delete(
         session.printing.document({"deleted": deleted_count, "revision": revision})
     elif session.printing.is_terminal:
         session.printing.line(f"{deleted_count} deleted")
+    if not deleted_count and not session.printing.is_json and any(key.endswith("/") for key in keys):
+        click.echo("hraft: no such key exists; to delete all keys that begin with it, use --prefix", err=True)
     sys.exit(0 if deleted_count else NO)
 
 

@@ -578,7 +578,9 @@ class _Call:
             raise self._deadline_error()
         if self._may_give_up and self._is_refused_everywhere and now - self._started_at >= self._scope.refused_seconds:
             refusals = (f"{url}: {self._refusals[url]}" for url in self._caller.endpoints.urls)
-            raise Unavailable(f"no node can be reached: {'; '.join(refusals)}")
+            has_default_port = any(url.endswith(":80") for url in self._caller.endpoints.urls)
+            hint = "; an endpoint without a port means port 80, but nodes use 11000 by default" if has_default_port else ""
+            raise Unavailable(f"no node can be reached: {'; '.join(refusals)}{hint}")
         await self._scope.pause(seconds)
 
     def _reconnect(self, now: float) -> None:

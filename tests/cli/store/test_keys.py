@@ -102,6 +102,12 @@ class PutAndDeleteTests(TestCase):
         self.assertEqual(expected, client.asked[0][2])
         self.assertEqual(2, run(client, "put", "a", "1", "--if-revision", "3", "--if-absent")[0].exit_code)
 
+    def test_delete_of_a_prefix_as_a_key_names_the_option(self) -> None:
+        """Scripts that delete other missing keys stay silent."""
+        for key, deleted_count, is_advised in (("web/", 0, True), ("web/", 1, False), ("web", 0, False)):
+            result, _ = run(DoubleClient(delete=DeleteResult(deleted_count, 8)), "del", key)
+            self.assertEqual((1 - deleted_count, is_advised), (result.exit_code, "--prefix" in result.stderr))
+
     def test_delete(self) -> None:
         """Exit code 1 where there was nothing to delete."""
         self.assertEqual(0, run(DoubleClient(delete=DeleteResult(1, 8)), "del", "a", "b")[0].exit_code)
