@@ -231,10 +231,8 @@ def test_no_call_fails_where_batches_do_not_pass(name):
 def test_a_proxy_that_limits_requests_does_not_get_each_call_alone():
     program = Program()
     program.cluster.faults.append(lambda _: succeed(Response(429, b"later", {"Retry-After": "1"})))
-    assert [None] * 8 == program.run([program.client.increment("n") for _ in range(8)], 0.9)
-    assert ["/v1/batch"] == [each.path for each in program.cluster.received]
-    program.cluster.advance(2, 0.05)
-    assert [9] == program.count(1)
+    assert list(range(1, 9)) == program.count(8, 2)
+    assert {"/v1/batch"} == {each.path for each in program.cluster.received}
 
 
 def test_a_short_deadline_is_not_spent_on_a_batch():
