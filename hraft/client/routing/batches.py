@@ -23,6 +23,7 @@ from msgspec.structs import replace
 
 from hraft.client.drivers.interface import Latch, NoResponse, NoThread, NotSent, ResponseLost, response_timeout
 from hraft.client.errors import BadResponse
+from hraft.client.routing.hedges import Overtaken
 from hraft.client.routing.scope import Scope
 from hraft.client.wire.messages import Request, Response, problem_document
 from hraft.limits import BATCH_PATHS_BYTES
@@ -147,6 +148,9 @@ class Batches:
         if kind is None:
             return await self._exchange(url, *attempt, scope)
         response = await self._together(call, kind, attempt, began_at, deadline, scope)
+        if response is not None and response.url != url:  # It is from the hedge of the batch.
+            late = ResponseLost(response_timeout(self._driver.seconds() - began_at), has_timed_out=True)
+            raise Overtaken(late, response, began_at)
         if response is not None and response.status != 413:
             return response
         is_executed = response is not None and request.is_write  # Only its response did not fit.
@@ -269,10 +273,14 @@ class Batches:
 
     async def _responses(self, url: str, cluster: str | None, requests: dict[object, _Attempt]) -> dict[object, Response]:
         parts, silences, durations = zip(*requests.values(), strict=True)
-        request = batch_request(parts, cluster)
+        request, scope = batch_request(parts, cluster), self._scope
         if parts[0].is_renewal:  # A node serves renewals first, and decides that before it reads a body.
             request = replace(request, headers=(("Priority", "u=0"),), is_renewal=True)
-        response = await self._exchange(url, request, max(silences), max(durations), self._scope)
+            scope = scope.child(is_background=True)  # It gets the patience and the hedge of a single renewal.
+        try:
+            response = await self._exchange(url, request, max(silences), max(durations), scope)
+        except Overtaken as overtaken:
+            response = overtaken.response
         if 300 <= response.status < 400:
             raise BadResponse(f"it has the status {response.status}")
         if response.status >= 400:

@@ -4,6 +4,7 @@ import json
 
 import pytest
 from twisted.internet.defer import CancelledError, Deferred, succeed
+from twisted.internet.task import deferLater
 
 from hraft import Closed, ConditionFailed, LoginNeeded, Unavailable, limits
 from hraft.client.credentials import Credentials, read_credentials
@@ -233,6 +234,31 @@ def test_a_proxy_that_limits_requests_does_not_get_each_call_alone():
     program.cluster.faults.append(lambda _: succeed(Response(429, b"later", {"Retry-After": "1"})))
     assert list(range(1, 9)) == program.count(8, 2)
     assert {"/v1/batch"} == {each.path for each in program.cluster.received}
+
+
+def slow_down(cluster, seconds):
+    request = cluster.request
+
+    def delayed(*arguments):
+        return request(*arguments).addCallback(lambda response: deferLater(cluster.clock, seconds, lambda: response))
+
+    cluster.request = delayed
+
+
+@pytest.mark.parametrize(("seconds", "is_silent"), [(3.1, False), (1.5, True)])
+def test_locks_that_are_renewed_together_outlast_slow_and_silent_nodes(seconds, is_silent):
+    program = Program()
+    locks = [program.client.lock(f"lock{number}", ttl_seconds=10) for number in range(8)]
+    program.run([lock.acquire() for lock in locks], 1)
+    slow_down(program.cluster, seconds)
+    program.cluster.advance(20, 0.05)
+    if is_silent:
+        nodes, used = program.cluster.nodes, program.cluster.received[-1].node
+        program.cluster.stopped.add(used)
+        program.cluster.leader = (nodes.index(used) + 1) % len(nodes)
+    program.cluster.advance(30, 0.05)
+    assert any("keepalive" in parts[0][1] for parts in program.batches())
+    assert [True] * 8 == [lock.is_held for lock in locks]
 
 
 def test_a_short_deadline_is_not_spent_on_a_batch():
