@@ -560,9 +560,9 @@ class _Call:
     async def _pause(self, responses: list[Response], of_full_node: Response | None) -> None:
         """Pause after a round with these responses. Raises Unavailable or OutcomeUnknown if the call should not go on."""
         now, seconds = self._driver.seconds(), self._scope.back_off(self._rounds_count)
-        remaining_seconds = self._deadline - now
+        remaining_seconds, wall_seconds = self._deadline - now, self._driver.wall_seconds()
         if of_full_node is not None:
-            asked_seconds = min(of_full_node.retry_after_seconds, LONGEST_WAIT_SECONDS)
+            asked_seconds = min(of_full_node.retry_after_seconds(wall_seconds), LONGEST_WAIT_SECONDS)
             seconds = max(
                 seconds, busy_pause_seconds(asked_seconds, self._rounds_count, remaining_seconds, self._driver.random())
             )
@@ -570,7 +570,7 @@ class _Call:
             if any(response.status != 429 for response in responses):
                 self._reconnect(now)
             # A member of a cluster is asked again soon, because an election takes less than the second that it asks for.
-            asked_seconds = min(0.0 if response.cluster else response.retry_after_seconds for response in responses)
+            asked_seconds = min(0.0 if each.cluster else each.retry_after_seconds(wall_seconds) for each in responses)
             # There must be time for another attempt, and a watch, which may have no deadline, must not sleep for hours.
             seconds += min(asked_seconds, remaining_seconds / 2, self._caller.timeouts.deadline_seconds, LONGEST_WAIT_SECONDS)
         self._rounds_count += 1

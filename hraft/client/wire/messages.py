@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping
 from email.utils import parsedate_to_datetime
 from typing import Any
@@ -57,14 +56,13 @@ class Response(Struct, frozen=True):
         """The cluster of the node. None if its release does not report it."""
         return self.headers.get("x-hraft-cluster")
 
-    @property
-    def retry_after_seconds(self) -> float:
-        """The pause that Retry-After asks for, or 0. A date is compared with the clock of the sender, if that is known."""
+    def retry_after_seconds(self, wall_seconds: float) -> float:
+        """Return the pause that Retry-After asks for, or 0. A date is compared with the sender's clock, if that is known."""
         text = self.headers.get("retry-after", "")
         if text.isdecimal():
             return float(text)
         try:
-            now = parsedate_to_datetime(self.headers["date"]).timestamp() if "date" in self.headers else time.time()
+            now = parsedate_to_datetime(self.headers["date"]).timestamp() if "date" in self.headers else wall_seconds
             return max(0.0, parsedate_to_datetime(text).timestamp() - now)
         except (ValueError, OverflowError):
             return 0.0

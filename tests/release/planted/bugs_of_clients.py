@@ -34,7 +34,7 @@ CLIENTS = (
         "client/routing/caller",
         "        if is_sent and",
         "        if False and",
-        "        elif has_failing_node:\n",
+        "        elif responses:\n",
         "        elif False:\n",
     ),
     bug(
