@@ -151,6 +151,8 @@ class Contender:
         """Return the scope for an acquisition or a block. Within a block, it ends with that."""
         block, in_block = self._blocks.first
         scope = (block if block and User.present().works_for(in_block) else self.calls.scope).child()
+        if timeout_seconds is True:  # As for threading.Lock.
+            scope.log.write("warning", "acquire(True) waits for one second; pass no argument to wait for the lock")
         seconds = self._timeout_seconds if timeout_seconds is None else timeout_seconds
         scope.timeout_at = inf if seconds is None else scope.driver.seconds() + seconds
         return scope

@@ -421,3 +421,12 @@ class ElectionTests(ClientTestCase):
         """A fence can be compared and stored."""
         self.assertEqual(Fence(b"k", 3), Fence(b"k", 3))
         self.assertEqual(("create_revision", "=", 3), (lambda it: (it.target, it.relation, it.operand))(Fence(b"k", 3).holds))
+
+
+class ArgumentTests(ClientTestCase):
+    def test_the_first_argument_of_a_lock_of_threading_gets_a_warning(self):
+        lock = self.client.lock("a")
+        with self.assertLogs("hraft", "WARNING") as caught:
+            self.done(lock.acquire(True))
+        self.assertIn("waits for one second", caught.output[0])
+        self.done(lock.release())
