@@ -72,8 +72,8 @@ _THREAD_END_SECONDS = 0.2
 _NO_DELAY = nullcontext()
 
 T = TypeVar("T")
-#: Connections without a request, newest last, for each scheme and host, with the time when they became idle.
-_Pool: TypeAlias = "dict[str, list[tuple[http.client.HTTPConnection, float]]]"
+#: Connections without a request, newest last, for each `_pool_key`, with the time when they became idle.
+_Pool: TypeAlias = "dict[tuple[str, int], list[tuple[http.client.HTTPConnection, float]]]"
 
 atexit.register(check_all)
 #: The idle connections of each driver that was not closed. The collector would close them without a check of their descriptors.
@@ -263,10 +263,10 @@ class BlockingDriver:
         """Keep the connection of a finished response for the next request, unless it is closed."""
         self.forget(stream)
         if stream.connection.sock is not None:
-            self._idle.setdefault(stream.origin, []).append((stream.connection, self.seconds()))
+            self._idle.setdefault(_pool_key(stream.origin), []).append((stream.connection, self.seconds()))
 
     def _idle_connection(self, origin: str) -> http.client.HTTPConnection | None:
-        connections = self._idle.get(origin, [])
+        connections = self._idle.get(_pool_key(origin), [])
         while connections:
             try:
                 connection, idle_since = connections.pop()
@@ -394,8 +394,14 @@ def _shut_down(opened: socket.socket) -> None:
             raise
 
 
+def _pool_key(origin: str) -> tuple[str, int]:
+    """A socket of gevent works only in the native thread of its hub. A thread that has started before the patch has its own."""
+    gevent = _gevent("socket")
+    return origin, id(gevent.get_hub()) if gevent else 0
+
+
 def _close_idle(pool: _Pool, url: str | None = None) -> None:
-    for origin, connections in tuple(pool.items()):
+    for (origin, _), connections in tuple(pool.items()):
         with suppress(IndexError):  # One at a time, because other threads take them, too.
             while url is None or f"{url}/".startswith(f"{origin}/"):
                 _close(connections.pop()[0])

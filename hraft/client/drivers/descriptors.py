@@ -71,6 +71,7 @@ class CheckedReader(io.RawIOBase):
         return True
 
     def readinto(self, buffer: Any) -> Any:
+        """Wait for data within the timeout of the socket, and read it if the descriptor is still the socket's."""
         opened = self._socket
         has_data = isinstance(opened, ssl.SSLSocket) and opened.pending() > 0
         remaining_seconds = opened.gettimeout() or 0.0

@@ -124,6 +124,24 @@ def fork_during_calls():
     say()
 
 
+def patch_after_fork():
+    """The order of `gunicorn --preload --worker-class gevent`. A socket of gevent works only in the thread that has opened it."""
+    changes = []
+    client.mirror(f"{KEY}/", on_change=changes.append).sync()
+    if not (child := os.fork()):
+        from gevent import monkey
+
+        warnings.simplefilter("ignore")
+        monkey.patch_all()
+        BlockingClient().put(f"{KEY}/a", "1")
+        until(lambda: changes)  # The thread of the mirror has made a call, whose connection is idle now.
+        for _ in range(20):
+            client.increment(KEY)
+        os._exit(0)
+    assert 0 == os.waitpid(child, 0)[1]
+    say()
+
+
 # --- closing ----------------------------------------------------------------------------------------
 
 

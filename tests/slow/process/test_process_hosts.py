@@ -25,6 +25,10 @@ def test_greenlets_in_a_child_leave_the_connections_and_locks_to_the_parent(run)
     run("gevent fork_during_calls", "direct")
 
 
+def test_a_worker_can_patch_after_the_thread_of_a_mirror_has_started(run):
+    run("threads patch_after_fork", "direct")
+
+
 def test_a_greenlet_can_close_a_mirror_behind_a_proxy(run):
     run("gevent end_of_mirror")
 
