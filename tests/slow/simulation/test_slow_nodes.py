@@ -166,8 +166,9 @@ def test_a_stranger_that_asks_for_a_login_does_not_stop_writes(scene):
 
 
 def test_mirrors_that_lose_their_connections_do_not_connect_at_the_same_moment(scene):
-    for _ in range(20):
-        scene.run(scene.client.mirror("quiet/").__aenter__())
+    mirrors = [scene.client.mirror("quiet/") for _ in range(20)]
+    for mirror in mirrors:
+        scene.run(mirror.__aenter__())
     scene.fleet.run(20)
     for watch in scene.driver.watches:
         watch.close()
