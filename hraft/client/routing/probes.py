@@ -282,7 +282,8 @@ class Wait:
             return
         if now < self._probes.overloaded_until:
             due_at = max(due_at, self._sent_at + self._span_seconds * (2 + sum(not probe.is_refused for probe in own)) / 4)
-        asked = [probe.url for probe in own]
+        # A node that has refused a probe, but has answered another call since, is worth a new probe.
+        asked = [probe.url for probe in own if not (probe.is_refused and self._probes.has_heard(probe.url, probe.began_at))]
         url = next((url for url in endpoints.in_order() if url != self._url and url not in asked), self._url)
         has_found_member = asked == [self._url] and url not in endpoints.urls
         if now >= due_at or has_found_member or (own and own[-1].is_refused):

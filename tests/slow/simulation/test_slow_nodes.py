@@ -154,6 +154,26 @@ def test_after_an_overload_a_client_still_gets_past_two_silent_nodes(scene):
     assert lease[0].is_held
 
 
+def test_a_node_that_has_refused_a_probe_is_probed_again_when_it_is_back(scene):
+    async def send_or_fail(method, url, *rest):
+        if url.startswith(restarted) and not is_back:
+            raise NotSent("connection refused")
+        return await send(method, url, *rest)
+
+    scene.run(_keep_lease(scene.client, leases := [], ttl_seconds=30))
+    caller, is_back = scene.client._caller, False
+    restarted = caller.endpoints.in_order()[1]
+    send, scene.driver.send = scene.driver.send, send_or_fail
+    scene.fleet.routes.work_seconds = lambda node: 0 if restarted.endswith(node.http_address) else 100
+    while not any(probe.is_refused for probe in caller.probes._latest.values()):
+        scene.fleet.world.run(0.05)
+    is_back = True
+    caller.probes.heard_at[restarted] = scene.driver.seconds()  # Another call of the program has got there.
+    scene.fleet.world.run(6)
+    assert caller.last_url == restarted
+    assert leases[0].remaining_seconds > 20
+
+
 async def _keep_lease(client, leases, ttl_seconds=15):
     leases.append((await client.lease(ttl_seconds)).start_keepalive())
 
