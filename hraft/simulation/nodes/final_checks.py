@@ -83,6 +83,8 @@ def _write_once(world: CheckedWorld, workload: Workload, node: SimulatedNode, na
     """Write a value, with retries until the deadline: a slow disk may still cause an election. Raises Violation."""
     deadline, attempts_count = world.clock.now + timeouts_count * world.shape.election_timeout_seconds, 1
     while not _is_written(world, workload, node, f"{name}-{attempts_count}", deadline):
+        if node not in world.members():  # A removal that was requested during the faults has come only now.
+            return
         if world.clock.now > deadline:
             raise Violation(
                 "a write is acknowledged in time", f"{attempts_count} writes through {node.node_id}; {world.describe()}"
