@@ -28,7 +28,6 @@ from functools import partial
 from math import inf
 from time import sleep
 from typing import Any, TypeAlias, TypeVar
-from urllib.parse import urlsplit
 from weakref import ref
 
 from hraft.client.drivers.descriptors import CheckedReader, adopt, check_all, is_own, is_readable
@@ -227,19 +226,20 @@ class BlockingDriver:
         scope: Ending = ENDLESS,
         patience: Patience | None = None,
     ) -> ResponseStream:
-        parts = urlsplit(url)
-        origin = f"{parts.scheme}://{parts.netloc}"
+        origin = "/".join(url.split("/", 3)[:3])
+        scheme, _, netloc = origin.partition("://")
+        pool_key = _pool_key(origin)
         stays_open = OWN_CONNECTION in headers.items()
-        idle = None if stays_open else self._idle_connection(origin)
-        connection = idle or self._connect(parts.scheme, parts.netloc, timeout_seconds, scope, patience)
+        idle = None if stays_open else self._idle_connection(pool_key)
+        connection = idle or self._connect(scheme, netloc, timeout_seconds, scope, patience)
         if stays_open:
             connection.response_class = _LastingResponse
-        stream = _ResponseStream(self, origin, connection)
+        stream = _ResponseStream(self, pool_key, connection)
         self._streams[id(stream)] = ref(stream)
         try:
             scope.add(stream.close)
             # With TLS 1.3, the end of the handshake arrives with the first response.
-            with delaying_forks(NETWORK_SECONDS) if idle is None and parts.scheme == "https" else _NO_DELAY:
+            with delaying_forks(NETWORK_SECONDS) if idle is None and scheme == "https" else _NO_DELAY:
                 stream.send(method, url[len(origin) :], headers, body, timeout_seconds, patience)
         finally:
             scope.discard(stream.close)
@@ -263,10 +263,10 @@ class BlockingDriver:
         """Keep the connection of a finished response for the next request, unless it is closed."""
         self.forget(stream)
         if stream.connection.sock is not None:
-            self._idle.setdefault(_pool_key(stream.origin), []).append((stream.connection, self.seconds()))
+            self._idle.setdefault(stream.pool_key, []).append((stream.connection, self.seconds()))
 
-    def _idle_connection(self, origin: str) -> http.client.HTTPConnection | None:
-        connections = self._idle.get(_pool_key(origin), [])
+    def _idle_connection(self, pool_key: tuple[str, int]) -> http.client.HTTPConnection | None:
+        connections = self._idle.get(pool_key, [])
         while connections:
             try:
                 connection, idle_since = connections.pop()
@@ -509,8 +509,8 @@ class _ResponseStream:
     status: int
     headers: Mapping[str, str]
 
-    def __init__(self, driver: BlockingDriver, origin: str, connection: http.client.HTTPConnection) -> None:
-        self.origin = origin
+    def __init__(self, driver: BlockingDriver, pool_key: tuple[str, int], connection: http.client.HTTPConnection) -> None:
+        self.pool_key = pool_key
         self.connection = connection
         self._driver = driver
         self._socket = connection.sock
