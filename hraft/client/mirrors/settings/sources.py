@@ -9,7 +9,10 @@ from threading import get_ident
 from types import SimpleNamespace
 from typing import Any
 
-from hraft.client.mirrors.settings.models import is_settings
+from hraft.client.mirrors.settings.models import fields_of, is_settings
+
+#: A name and a value that no program uses.
+_PROBE = "hraft_probe_of_sources"
 
 
 class _Collected(Exception):
@@ -23,22 +26,40 @@ def is_source(source: object, *kinds: str) -> bool:
 
 def collected(model: Any, arguments: Mapping[str, object]) -> dict[str, Any]:
     """Return what `model(**arguments)` collects from all its sources. That is nothing for other models, or if a source fails."""
-    document: dict[str, Any] = {}
+    return _try_collecting(model, arguments) or {}
+
+
+def _try_collecting(model: Any, arguments: Mapping[str, object]) -> dict[str, Any] | None:
+    """Return None if the constructor does not get as far as validating."""
 
     def validate(data: Mapping[str, Any], **_: object) -> None:
-        document.update(data)
-        raise _Collected
+        raise _Collected(dict(data))
 
     if is_settings(model):
         instance = object.__new__(model)
         vars(instance)["__pydantic_validator__"] = SimpleNamespace(validate_python=validate)  # Other threads use the class.
         # A remote source may fail once. One that goes on failing does so for the real instance, too, which reports it.
         for _ in range(2):
-            with suppress(Exception):
-                with suppress(_Collected):
-                    instance.__init__(**arguments)
-                break
-    return document
+            try:
+                instance.__init__(**arguments)
+            except _Collected as end:
+                return dict(end.args[0])
+            except Exception:
+                continue
+            break
+    return None
+
+
+def ignores_arguments(model: Any) -> bool:
+    """Return whether a `BaseSettings` drops what is passed to its constructor. False for other models, and if that is unknown."""
+    if not is_settings(model):
+        return False
+    # No source overrides a name that is not a field. The fields are for a program that lets only those through.
+    for names in ([_PROBE], [name for field in fields_of(model) for name in field.names]):
+        document = _try_collecting(model, dict.fromkeys(names, _PROBE))
+        if document is None or _PROBE in repr(document):
+            return False
+    return True
 
 
 @contextmanager
