@@ -6,7 +6,7 @@ import json
 import os
 import sys
 import warnings
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager, nullcontext, redirect_stdout
 from functools import reduce
 from importlib import import_module
@@ -20,7 +20,7 @@ from hraft.cli.store.key_files.nested import NonString, String
 from hraft.cli.store.model_variables import Variables, settings_in
 from hraft.client.errors import InvalidSettings
 from hraft.client.mirrors.settings import SettingsReader
-from hraft.client.mirrors.settings.sources import is_source, only_sources, sources_of
+from hraft.client.mirrors.settings.sources import Role, ignores_arguments, library_version, only_sources
 from hraft.errors import printable
 
 
@@ -99,11 +99,14 @@ class ModelCheck:
             raise ValueError(str(error)) from error
         self._prefix, self._printing, self._warn = prefix, printing, warn
         self._variables: Variables | None = None
+        if self._settings and library_version() < (2, 6):
+            version = sys.modules["pydantic_settings"].__version__
+            warn(f"the check needs pydantic-settings 2.6 or later, and this is {version}, so it may miss errors")
         for each in self._settings:
             each.model_config["cli_parse_args"] = None  # The arguments that the program will get are unknown.
             with _running_program(is_trial=True):
-                sources = sources_of(each)
-            if sources and not any(is_source(source, "Init") for source in sources):
+                is_ignoring = ignores_arguments(each)
+            if is_ignoring:
                 warn(f"{each.__name__} ignores all keys; let its settings_customise_sources return init_settings, too")
 
     def read_variables(self, data: bytes, warn: Warn) -> list[Entry]:
@@ -168,14 +171,14 @@ class ModelCheck:
     def _warn_of_local_values(self, values: Mapping[str, bytes], deleted: Collection[bytes]) -> None:
         """Warn if the keys are only valid with something that the machines of the program may lack."""
 
-        def errors_with(is_kept: Callable[[Any], bool]) -> dict[tuple[str, ...], InvalidSettings]:
-            with only_sources(self._settings, is_kept):
+        def errors_with(*roles: Role) -> dict[tuple[str, ...], InvalidSettings]:
+            with only_sources(self._settings, lambda role, _: role in roles):
                 return {error.keys: error for error in self._reader.check(values).errors}
 
-        errors = errors_with(lambda source: is_source(source, "Init", "Env", "Secrets") and not is_source(source, "DotEnv"))
+        errors = errors_with(Role.ARGUMENTS, Role.ENVIRONMENT, Role.DEPLOYMENT)
         for error in errors.values():
             self._warn(f"a program without the local files of the model, such as its env_file, cannot start: {error}")
-        for keys in errors_with(lambda source: is_source(source, "Init")) if deleted else ():
+        for keys in errors_with(Role.ARGUMENTS) if deleted else ():
             if keys not in errors and any(f"{_text(key)}/".startswith(f"{keys[0]}/") for key in deleted):
                 self._warn(f"{keys[0]!r} is required, and --prune deletes it; each program then needs it from another source")
 

@@ -17,8 +17,9 @@ from hraft.client.mirrors.settings import SettingsReader
 from hraft.client.mirrors.settings.models import MISSING, alternatives, fields_of, is_model, is_settings, pydantic_config
 from hraft.client.mirrors.settings.paths import Path, value_at
 from hraft.client.mirrors.settings.sources import (
+    Role,
     collected,
-    is_source,
+    library_version,
     loads_in_its_own_way,
     only_sources,
     parsed_variables,
@@ -56,9 +57,9 @@ class _Settings:
         #: The fields that a source has returned under an unusual name, if other sources can add to their keys or override them.
         self.renamed: set[Path] = set()
         self._sources = sources_of(model)
-        self._of_environment = [each for each in self._sources if is_source(each, "Env") and not is_source(each, "DotEnv")]
+        self._of_environment = [each for role, each in self._sources if role is Role.ENVIRONMENT]
         # Compose and systemd pass a file as the environment.
-        self.readers = [each for each in self._sources if is_source(each, "DotEnv")] or self._of_environment
+        self.readers = [each for role, each in self._sources if role is Role.ENV_FILE] or self._of_environment
 
     def option(self, name: str) -> Any:
         return getattr(self.readers[0], name, None)
@@ -78,13 +79,13 @@ class _Settings:
         """Return whether an extra value of a file would fill a field if it were a key, because arguments may have any case."""
         if name in self._names or name.lower() not in map(str.lower, self._names):
             return False
-        with only_sources([self.model], lambda source: is_source(source, "Init")):
+        with only_sources([self.model], lambda role, _: role is Role.ARGUMENTS):
             return name not in collected(self.model, {name: ""})
 
     def rivals(self) -> Iterator[tuple[str, dict[str, Any]]]:
         """Return the names and documents of the sources that rank between the file and the keys."""
-        ranks = [rank for rank, each in enumerate(self._sources) if each is self.readers[0] or is_source(each, "Init")]
-        for source in self._sources[ranks[0] + 1 : ranks[-1]]:
+        ranks = [rank for rank, (role, each) in enumerate(self._sources) if each is self.readers[0] or role is Role.ARGUMENTS]
+        for _, source in self._sources[ranks[0] + 1 : ranks[-1]]:
             with suppress(Exception):
                 name = "the environment" if source in self._of_environment else type(source).__name__
                 yield name, self.placed(self._with_usual_names(source()))
@@ -97,7 +98,7 @@ class _Settings:
 
     def _with_usual_names(self, document: Mapping[str, Any]) -> dict[str, Any]:
         for name, value in document.items():
-            if self._names.get(name, name) != name and (isinstance(value, dict) or not is_source(self._sources[0], "Init")):
+            if self._names.get(name, name) != name and (isinstance(value, dict) or self._sources[0][0] is not Role.ARGUMENTS):
                 self.renamed.add((*self.path, self._names[name]))
         usual = {name: value for name, value in document.items() if self._names.get(name) == name}
         return {self._names.get(name, name): value for name, value in document.items()} | usual
@@ -122,6 +123,8 @@ class Variables:
 
     def read(self, data: bytes) -> list[Entry]:
         """Return the keys of the file. Raises ValueError."""
+        if self._all and library_version() < (2, 2):  # It lacks what `parsed_variables` calls.
+            raise ValueError("this version of pydantic-settings cannot read it for the model; install 2.6 or later")
         encoding = self._top.option("env_file_encoding") if self._top else None
         text = text_of_file(data, encoding)
         lines = [_Line(name.decode(), value.decode(), where) for name, value, where in read_env(text, self._warn)]

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import os
+import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
+from enum import Enum, auto
+from functools import partial
 from threading import get_ident
 from types import SimpleNamespace
 from typing import Any
@@ -19,9 +23,29 @@ class _Collected(Exception):
     """Ends the constructor of a model before it validates."""
 
 
-def is_source(source: object, *kinds: str) -> bool:
-    """Return whether a source has one of the library's classes. "Env" stands for `EnvSettingsSource`."""
-    return isinstance(source, tuple(getattr(sys.modules["pydantic_settings"], f"{kind}SettingsSource") for kind in kinds))
+class Role(Enum):
+    """Where a source gets its values. Its class does not show that: JSON files are an `InitSettingsSource`, for example."""
+
+    ARGUMENTS = auto()
+    ENVIRONMENT = auto()
+    ENV_FILE = auto()
+    #: A directory or a service with secrets, or the command line.
+    DEPLOYMENT = auto()
+    #: Other files, and what a program has invented.
+    OTHER = auto()
+
+
+_GIVEN_ROLES = {
+    "init_settings": Role.ARGUMENTS,
+    "env_settings": Role.ENVIRONMENT,
+    "dotenv_settings": Role.ENV_FILE,
+    "file_secret_settings": Role.DEPLOYMENT,
+}
+
+
+def library_version() -> tuple[int, ...]:
+    """Return the major and minor version of pydantic-settings, which the program must have imported."""
+    return tuple(map(int, re.findall(r"\d+", sys.modules["pydantic_settings"].__version__)[:2]))
 
 
 def collected(model: Any, arguments: Mapping[str, object]) -> dict[str, Any]:
@@ -63,13 +87,18 @@ def ignores_arguments(model: Any) -> bool:
 
 
 @contextmanager
-def only_sources(models: Iterable[Any], is_kept: Callable[[Any], bool]) -> Iterator[None]:
-    """Let the models use only some of their sources in this thread. This changes their classes, so it is not for mirrors."""
+def only_sources(models: Iterable[Any], is_kept: Callable[[Role, Any], bool]) -> Iterator[None]:
+    """Let the models use only some of their sources in this thread.
+
+    This changes their classes and the environment, so it is not for mirrors.
+    """
     thread = get_ident()
 
     def filtered(original: Callable[..., tuple[Any, ...]]) -> Any:
-        def customise(*arguments: Any, **options: Any) -> tuple[Any, ...]:
-            return tuple(each for each in original(*arguments, **options) if get_ident() != thread or is_kept(each))
+        def customise(model: Any, *arguments: Any, **given: Any) -> tuple[Any, ...]:
+            if get_ident() != thread or arguments:  # The library passes names, so the caller is a derived model.
+                return original(model, *arguments, **given)
+            return tuple(source for role, source in _with_roles(model, partial(original, model), given) if is_kept(role, source))
 
         return staticmethod(customise)
 
@@ -84,12 +113,48 @@ def only_sources(models: Iterable[Any], is_kept: Callable[[Any], bool]) -> Itera
         yield
 
 
-def sources_of(model: Any) -> list[Any]:
+def _with_roles(model: Any, customise: Callable[..., tuple[Any, ...]], given: Mapping[str, Any]) -> list[tuple[Role, Any]]:
+    """Return the sources of a model with their roles. `given` are the four sources that the library offers."""
+    sources = customise(**given)
+    known = {id(given[name]): role for name, role in _GIVEN_ROLES.items()}
+    twins = sources
+    if any(id(source) not in known for source in sources):
+        # The sources are made once more, with a probe among the arguments and in the environment.
+        variable = (model.model_config.get("env_prefix") or "") + _PROBE
+        arguments = {**dict.fromkeys(model.model_fields, _PROBE), **given["init_settings"].init_kwargs, _PROBE: _PROBE}
+        os.environ[variable] = _PROBE
+        try:
+            with suppress(Exception):
+                twins = customise(**{**given, "init_settings": type(given["init_settings"])(model, arguments)})
+        finally:
+            os.environ.pop(variable, None)
+    twins = twins if len(twins) == len(sources) else sources
+    return [(known.get(id(source)) or _tried_role(twin), source) for source, twin in zip(sources, twins, strict=True)]
+
+
+def _tried_role(source: Any) -> Role:
+    """Return the role of a source that was made while the probes were set."""
+    if hasattr(source, "env_vars"):
+        if hasattr(source, "env_file"):
+            return Role.ENV_FILE
+        with suppress(Exception):  # Only names are read, because a service would be asked for each value.
+            if loads_in_its_own_way(source) or any(_PROBE in name.lower() for name in source.env_vars):
+                return Role.ENVIRONMENT
+        return Role.DEPLOYMENT
+    if hasattr(source, "secrets_dir"):
+        return Role.DEPLOYMENT
+    with suppress(Exception):
+        if _PROBE in repr(source()):
+            return Role.ARGUMENTS
+    return Role.OTHER
+
+
+def sources_of(model: Any) -> list[tuple[Role, Any]]:
     """Return the sources as the constructor of the model sets them up. The first one takes precedence."""
     sources = []
 
-    def note(source: Any) -> bool:
-        sources.append(source)
+    def note(role: Role, source: Any) -> bool:
+        sources.append((role, source))
         return False
 
     with only_sources([model], note):
