@@ -60,7 +60,8 @@ def import_keys(
     the file cannot be read, or keys do not fit the model. The commands that undo an import go to stderr, except with --json.
 
     In JSON and TOML, `{"db": {"port": 5432}}` sets the key `db/port`. Values other than strings become JSON text. An entry with a
-    name such as `/shop/` is stored as JSON in the key of its table.
+    name such as `/shop/` is stored as JSON in the key of its table. Without --model, each null gets a warning, because a
+    program cannot tell it from the string `null`.
 
     The JSON can also be the output of `consul kv export` or `etcdctl get -w json`. Output of etcdctl with only empty values may
     come from `--keys-only`, and is refused if it would empty a key.
@@ -149,7 +150,7 @@ def _read_file(
 
     try:
         data = read_input(file)
-        found = read_keys(data, name, kind, warn_of_file, model.read_variables if model else None)
+        found = read_keys(data, name, kind, warn_of_file, model.read_variables if model else None, warns_of_null=model is None)
         if is_pruning and not found and data.strip() != b"{}" and b"#" not in data:
             raise ValueError("it is empty, so --prune would delete all keys; if you want that, import {} as JSON")
         values = {bytes_of(prefix) + key: value for key, value in found.items()}

@@ -64,7 +64,9 @@ db:
     assert read((text + "---\n").replace("\n", "\r\n"), "env.yml") == read(json.dumps(yaml.safe_load(text)), "a.json")
 
 
-@pytest.mark.parametrize("text", ["no", "On", "010", "22:22", "0x1F", "1_000", "+49", ".5", ".inf", "1.10", "1e3", "2026-13-45"])
+@pytest.mark.parametrize(
+    "text", ["no", "On", "010", "22:22", "0x1F", "0o17", "089", "1_000", "+49", ".5", ".inf", "1.10", "1e3", "2026-13-45"]
+)
 def test_a_scalar_keeps_its_text(text):
     warnings = []
     found = read(f"\n{text}: {text}", warn=warnings.append)
@@ -77,6 +79,52 @@ def test_a_value_that_became_a_comment_gets_a_warning():
     assert [each[:7] for each in warnings] == ["line 2:"]
 
 
+def test_an_anchor_without_a_value_is_null_with_a_warning():
+    assert read("a: &SECRET\nb: *SECRET", warn=(warnings := []).append) == read('{"a": null, "b": null}', "a.json")
+    assert warnings == ["line 1: the value is null; put one that begins with & in quotes"]
+
+
+def test_an_alias_means_the_latest_anchor():
+    assert read("a: &x 1\nb: *x\nc: &x [&x 2]\nd: *x") == read('{"a": 1, "b": 1, "c": [2], "d": 2}', "a.json")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "a: 1\t# comment",
+        "a:\t1",
+        "a: b\t\nc: d\te",
+        "urls: [http://a/b?x=1]",
+        "encode: {base64: none}",
+        "header: {cluster_id: 1, revision: 2}",
+        "{format: 1, cluster_id: 2, index: 3}",
+        "? a\n: &b [c?d]",
+    ],
+)
+def test_what_libyaml_reads(text):
+    expected = read(json.dumps({"x": yaml.load(text, yaml.CSafeLoader)}), "a.json")
+    assert read(text) == {key.removeprefix(b"x/"): value for key, value in expected.items()}
+
+
+@pytest.mark.parametrize("text", [r'a: "\ud83d\ude00"', "a: {b:, c: 1}", "%YAML 1.3\n---\na: 1"])
+@pytest.mark.parametrize("has_libyaml", [True, False])
+def test_what_only_the_parser_in_python_reads(text, has_libyaml, monkeypatch):
+    monkeypatch.setattr(yaml, "__with_libyaml__", has_libyaml)
+    assert read(text) == read(json.dumps(yaml.safe_load(text)), "a.json")
+
+
+@pytest.mark.parametrize("text", ["key: &an:chor value", "é: { ?foo: bar }", "a: [?x]", "\ufeff"])
+def test_what_the_specification_reads_differently_gets_a_warning(text):
+    read(f"z: 1\r\n{text}", warn=(warnings := []).append)
+    assert [each[:25] for each in warnings] == ["line 2: programs disagree"]
+
+
+def test_each_null_gets_a_warning_with_its_line():
+    text = b"a: &a\n  password:\n  port: 1\nb: {<<: *a, on: false, list: [~], word: 'null', empty: ''}\ntoken: ~ # none"
+    read_keys(text, "a.yaml", None, (warnings := []).append, warns_of_null=True)
+    assert [each.partition(" has")[0] for each in warnings] == ["line 2: 'a/password'", "line 2: 'b/password'", "line 5: 'token'"]
+
+
 def _aliases(form):
     return "a0: &a0 {a: 1}\n" + "".join(f"a{n + 1}: &a{n + 1} {form % ', '.join([f'*a{n}'] * 9)}\n" for n in range(30))
 
@@ -86,7 +134,8 @@ REFUSALS = {
     "line 2: a second document": "a: 1\n---\nb: 2",
     "line 2: the tag": "\na: !SECRET b",
     "line 1: .*tag handle": "a: !SECRET!b",
-    "line 1: the anchor has no": "a: &SECRET",
+    "line 1: .*the value that it stands for": "a: !include b.yaml",
+    "line 3: it is not YAML": "a: 1\t# libyaml reads this\nb: 2\n]",
     "line 1: .*would be lost": "a: !!null SECRET",
     "line 3: the key 'a/b' has another value in line 1": "a/b: 1\na:\n  b: 2",
     "line 1: the tag": "a: !!python/tuple [1]",
@@ -95,7 +144,7 @@ REFUSALS = {
     "line 6: the aliases add more": _aliases("{<<: [%s]}"),
     "line 2: the aliases add": f"a: &a {'x' * 20_000}\nb: [{'*a, ' * 900}]",
     "line 1: it is nested": "a: " + "[" * 5000,
-    "line 2: it is nested": "a:\n" + "- " * 5000,
+    "line 2: it is nested": "a:\n" + "- " * 500_000,
     "line 2: .*instead of tabs": "a:\n\tb: 1",
     "line 2: it is indented with": "a:\n\xa0\xa0b: 1",
     "line 2: YAML does not allow": "a: 1\nb: \x1b",

@@ -19,7 +19,6 @@ from socket import socket
 from typing import NamedTuple
 
 import pytest
-import yaml
 from aiohttp import TCPConnector
 from h2.config import H2Configuration
 from h2.connection import H2Connection
@@ -127,8 +126,6 @@ CALLERS = {
     "_tlsShutdownFinished": fail_a_tls_handshake,
     "_receive_headers_frame": receive_a_request_and_goaway,
     "_receive_goaway_frame": receive_a_request_and_goaway,
-    "fetch_flow_collection_start": partial(yaml.safe_load, "[]"),
-    "scan_flow_scalar": partial(yaml.safe_load, "'a'"),
 }
 
 

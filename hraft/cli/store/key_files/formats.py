@@ -14,7 +14,7 @@ from typing import Final
 
 from hraft.cli.store.key_files.entries import Entry, Warn, quoted
 from hraft.cli.store.key_files.env import read_env, write_env
-from hraft.cli.store.key_files.nested import read_json, read_toml, write_json
+from hraft.cli.store.key_files.nested import NonString, read_json, read_toml, write_json
 from hraft.cli.store.key_files.table import read_csv, write_csv
 from hraft.kv.json_input import in_utf8
 
@@ -37,7 +37,12 @@ _UNSUPPORTED: Final = {
 
 
 def read_keys(
-    data: bytes, name: str, kind: str | None, warn: Warn, read_variables: Callable[[bytes, Warn], Iterable[Entry]] | None = None
+    data: bytes,
+    name: str,
+    kind: str | None,
+    warn: Warn,
+    read_variables: Callable[[bytes, Warn], Iterable[Entry]] | None = None,
+    warns_of_null: bool = False,
 ) -> dict[bytes, bytes]:
     """Return the keys of a file with their values. Raises ValueError.
 
@@ -54,6 +59,11 @@ def read_keys(
                 raise ValueError(f"the key {quoted(key)} occurs twice, with different values")
     except RecursionError as error:
         raise ValueError("it is nested too deeply") from error
+    for key, (value, where) in found.items():
+        # The text of a number, a truth value or a list still says what the file says. That of null is a word, and so is true.
+        if warns_of_null and isinstance(value, NonString) and value == b"null":
+            place = f"{where}: " if where else ""
+            warn(f'{place}{quoted(key)} has no value, and is stored as the text null; write "", leave it out, or pass --model')
     return {key: value for key, (value, _) in found.items()}
 
 

@@ -22,11 +22,18 @@ from hraft.kv.json_input import object_of
 from hraft.operating_system.shell import RECODES_OUTPUT
 
 
-class String(bytes):
+class Typed(bytes):
+    """A value of a file that has types."""
+
+    #: The names that lead to the value in its file.
+    path: tuple[str, ...] = ()
+
+
+class String(Typed):
     """A value that is a string in its file, and not the text of a number, a list or null."""
 
 
-class NonString(bytes):
+class NonString(Typed):
     """The JSON text of a value that is a number, a truth value, a list, an object or null in its file."""
 
 
@@ -50,7 +57,7 @@ def read_json(text: str, warn: Warn) -> Iterator[Entry]:
             warn(Incomplete(f"the names of its fields are taken for keys, but {advice}"))
         for key, value in found.items():
             is_binary = isinstance(value, dict) and value.keys() == {"base64"}
-            yield from _flattened(key, _binary(key, value) if is_binary else value, warn)
+            yield from flattened((key,), _binary(key, value) if is_binary else value, warn)
 
 
 def _binary(key: str, value: dict[str, Any]) -> bytes | dict[str, Any]:
@@ -75,15 +82,17 @@ def read_toml(text: str, warn: Warn) -> Iterator[Entry]:
         line = "" if near is None else ": " + quoted(text.split("\n")[int(near[1]) - 1])
         raise ValueError(f"it is not TOML: {error}{line}") from error
     for key, value in found.items():
-        yield from _flattened(key, value, warn)
+        yield from flattened((key,), value, warn)
 
 
-def _flattened(key: str, value: Any, warn: Warn) -> Iterator[Entry]:
+def flattened(path: tuple[str, ...], value: Any, warn: Warn) -> Iterator[Entry]:
+    """Yield the keys for a value of a document, to which the names in `path` lead. Raises ValueError."""
+    key = "/".join(path)
     if isinstance(value, dict) and value:
         odd = {name: inner for name, inner in value.items() if not _fits_into_key(name, inner)}
         for name, inner in value.items():
             if name not in odd:
-                yield from _flattened(f"{key}/{name}", inner, warn)
+                yield from flattened((*path, name), inner, warn)
         if not odd:
             return
         value = odd
@@ -91,9 +100,11 @@ def _flattened(key: str, value: Any, warn: Warn) -> Iterator[Entry]:
         value = value.isoformat()
     try:
         if isinstance(value, dict | list):
-            value = _finite(value, cache(lambda: warn(f"JSON has no inf and nan, so {quoted(key)} has them as strings")))
-        value = String(value.encode()) if isinstance(value, str) else value
-        yield key.encode(), value if isinstance(value, bytes) else NonString(msgspec.json.encode(value)), ""
+            value = finite(value, cache(lambda: warn(f"JSON has no inf and nan, so {quoted(key)} has them as strings")))
+        if not isinstance(value, bytes):
+            value = String(value.encode()) if isinstance(value, str) else NonString(msgspec.json.encode(value))
+            value.path = path
+        yield key.encode(), value, ""
     except UnicodeEncodeError as error:
         raise ValueError(f"the key {quoted(key)} or its value has half of a surrogate pair, which is not text") from error
 
@@ -103,12 +114,12 @@ def _fits_into_key(name: str, value: Any) -> bool:
     return bool(name) and not name.endswith("/") and not ("/" in name and isinstance(value, dict))
 
 
-def _finite(value: Any, warn: Callable[[], None]) -> Any:
+def finite(value: Any, warn: Callable[[], None]) -> Any:
     """Return a list or an object with strings in place of the numbers that JSON does not have."""
     if isinstance(value, dict):
-        return {name: _finite(inner, warn) for name, inner in value.items()}
+        return {name: finite(inner, warn) for name, inner in value.items()}
     if isinstance(value, list):
-        return [_finite(inner, warn) for inner in value]
+        return [finite(inner, warn) for inner in value]
     if isinstance(value, msgspec.Raw) and bytes(value).lstrip(b"-").isalpha():
         warn()
         return str(float(bytes(value)))

@@ -1,6 +1,6 @@
 """YAML, with the keys that the same document has as JSON.
 
-PyYAML only composes the nodes, so no tag can create an object. Programs disagree about plain scalars such as `no`,
+PyYAML only parses the text into events, so no tag can create an object. Programs disagree about plain scalars such as `no`,
 `010` and `22:22`. So each keeps its text, and is only a number or a truth value if JSON writes it like that, too.
 """
 
@@ -14,7 +14,7 @@ import msgspec
 import yaml
 
 from hraft.cli.store.key_files.entries import Entry, Warn, quoted
-from hraft.cli.store.key_files.nested import read_json
+from hraft.cli.store.key_files.nested import Typed, flattened
 
 #: What all aliases together may add to a document.
 ALIASED_NODES_COUNT, ALIASED_CHARACTERS_COUNT = 100_000, 16_000_000
@@ -27,128 +27,174 @@ _TAGS: Final = {
     yaml.SequenceStartEvent: ("seq",),
     yaml.MappingStartEvent: ("map",),
 }
-_LOST_VALUE: Final = re.compile(r" +#\S")
+_FOREIGN_TAG: Final = (
+    "the tag is not supported; replace a reference, such as !secret or !include, with the value that it stands for; "
+    "only a value that really begins with ! needs quotes"
+)
+_LINE_END: Final = re.compile("\r\n|[\r\n\x85\u2028\u2029]")
+_LOST_VALUE: Final = re.compile(r"[ \t]+#\S")
 _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?")
+#: PyYAML follows YAML 1.1, in which some of these are text, such as 1e3 and 0o17.
+_NUMBER_OF_YAML_1_2: Final = re.compile(r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?|0o[0-7]+")
+
+
+class _Table(dict[str, Any]):
+    """A mapping that knows the line of each name."""
+
+    def __init__(self) -> None:
+        self.lines: dict[str, int] = {}
 
 
 def read_yaml(text: str, warn: Warn) -> Iterator[Entry]:
     """Read the mapping of a YAML file. Raises ValueError."""
-    try:
-        loader = _Loader(text)
-        root = loader.only_document()
-    except yaml.MarkedYAMLError as error:
-        begun = f", {error.context} in line {error.context_mark.line + 1}" if error.context_mark else ""
-        problem = re.sub(r"'!.*", "", str(error.problem))  # What looks like a tag may be a password.
-        advice = "; write spaces instead of tabs" if "'\\t'" in str(error.problem) else ""
-        _refuse(error.problem_mark, f"it is not YAML: {problem}{begun}{advice}")
-    except yaml.reader.ReaderError as error:
-        line = text.count("\n", 0, error.position) + 1
-        raise ValueError(f"line {line}: YAML does not allow the character {text[error.position]!r}") from error
-    if root is None:
+    composer = _composed(text)
+    if composer.root is None:
         raise ValueError("it is empty; check the command that has written it")
-    if not isinstance(root, yaml.MappingNode):
-        _refuse(root.start_mark, "write a mapping with the keys and their values, such as `colour: blue`")
-    doubts: dict[str, None] = {}
-    document = msgspec.json.encode(_value_of(root, doubts)).decode()
+    if not isinstance(composer.root, yaml.MappingNode):
+        _refuse(composer.root.start_mark, "write a mapping with the keys and their values, such as `colour: blue`")
+    doubts = composer.doubts
+    document = _mapping_of(composer.root, doubts)
     for doubt in list(doubts)[:_WARNINGS_COUNT]:
         warn(doubt)
     if len(doubts) > _WARNINGS_COUNT:
         warn(f"{len(doubts) - _WARNINGS_COUNT} more values need quotes")
-    lines: dict[str, list[int]] = {}
-    _note_lines(root, "", lines)
-    for key, value, where in read_json(document, warn):
-        numbers = lines.get(key.decode("utf-8", "replace"))
-        yield key, value, f"line {numbers.pop(0)}" if numbers else where
-
-
-def _note_lines(node: yaml.Node, prefix: str, lines: dict[str, list[int]]) -> None:
-    """Find the lines of each key. It has two if a file has both `a/b` and a nested `b`."""
-    for name, value in node.value:
-        if isinstance(value, yaml.MappingNode) and value.value:
-            _note_lines(value, f"{prefix}{name.value}/", lines)
-        else:
-            lines.setdefault(prefix + name.value, []).append(name.start_mark.line + 1)
+    for name, item in document.items():
+        for key, value, _ in flattened((name,), item, warn):
+            assert isinstance(value, Typed)
+            table = document
+            for outer in value.path[:-1]:
+                table = table[outer]
+            yield key, value, f"line {table.lines[value.path[-1]]}"
 
 
 def _refuse(mark: Any, reason: str) -> NoReturn:
     raise ValueError(f"line {mark.line + 1}: {reason}")
 
 
-class _Loader(yaml.SafeLoader):
-    """Refuses foreign tags, and aliases that would make the document too large, before anything is expanded."""
-
-    def __init__(self, text: str) -> None:
-        super().__init__(text)
-        self._depth = 0
-        #: The nodes and characters so far, with aliases expanded; what these have added; and what each anchor stands for.
-        self._size = self._aliased = (0, 0)
-        self._sizes: dict[str, tuple[int, int]] = {}
-
-    def only_document(self) -> yaml.Node | None:
-        """Empty documents do not count, such as that after a last `---`."""
-        root = None
-        while self.check_node():
-            mark, node = self.peek_event().start_mark, self.get_node()  # type: ignore[no-untyped-call]
-            self._sizes.clear()
-            if node is not None and node.value != "":
-                if root is not None:
-                    _refuse(mark, "a second document begins; import each from a file of its own")
-                root = node
-        return root
-
-    def fetch_flow_collection_start(self, token_class: Any) -> None:
-        """The scanner looks ahead, and needs more time for each bracket that is open."""
-        if self.flow_level > DEPTH:
-            _refuse(self.get_mark(), "it is nested too deeply")
-        super().fetch_flow_collection_start(token_class)
-
-    def scan_flow_scalar(self, style: Any) -> Any:
+def _composed(text: str) -> _Composer:
+    """Parse a text with libyaml, or else with PyYAML's own parser. Each refuses some valid YAML that the other reads."""
+    if (found := yaml.reader.Reader.NON_PRINTABLE.search(text)) is not None:
+        line = text.count("\n", 0, found.start()) + 1
+        raise ValueError(f"line {line}: YAML does not allow the character {found[0]!r}")
+    errors: list[Any] = []
+    for loader_class in (yaml.CSafeLoader, yaml.SafeLoader) if yaml.__with_libyaml__ else (yaml.SafeLoader,):
         try:
-            return super().scan_flow_scalar(style)
-        except (ValueError, OverflowError):
-            _refuse(self.get_mark(), "it is not YAML: an escape is no character; put a backslash in single quotes")
+            return _Composer(text, loader_class)
+        except yaml.MarkedYAMLError as error:
+            errors.insert(0, error)
+    # The parser that has come further has found the real mistake. At the same place, PyYAML's own says more.
+    last = max(errors, key=lambda error: (error.problem_mark.line, error.problem_mark.column))
+    begun = f", {last.context} in line {last.context_mark.line + 1}" if last.context_mark else ""
+    problem = re.sub(r"'!.*", "", str(last.problem))  # What looks like a tag may be a password.
+    advice = "; write spaces instead of tabs" if "'\\t'" in str(last.problem) else ""
+    _refuse(last.problem_mark, f"it is not YAML: {problem}{begun}{advice}")
 
-    def compose_node(self, parent: Any, index: Any) -> Any:
-        """Check and count the next node. Messages do not quote it, because it may be a password without quotes."""
-        event, before = self.peek_event(), self._size  # type: ignore[no-untyped-call]
+
+class _Composer:
+    """Builds the nodes of the only document. Raises ValueError, or an error of PyYAML.
+
+    Refuses foreign tags, and aliases that would make the document too large, before anything is expanded. The composer of
+    libyaml has no limits, and overflows the stack of the process.
+    """
+
+    def __init__(self, text: str, loader_class: Any) -> None:
+        self.root: yaml.Node | None = None
+        self.doubts: dict[str, None] = {}
+        self._loader = loader_class(text)
+        self._lines = _LINE_END.split(text)
+        #: The nodes and characters so far, with aliases expanded; and what these have added.
+        self._size = self._aliased = (0, 0)
+        #: The node of each anchor with its size, or None until the node is complete.
+        self._anchors: dict[str, tuple[yaml.Node, int, int] | None] = {}
+        while not isinstance(event := self._next_event(), yaml.StreamEndEvent):
+            if isinstance(event, yaml.DocumentStartEvent):
+                self._anchors.clear()
+                node = self._node(self._next_event(), 0)
+                if node.value == "":  # Empty documents do not count, such as that after a last `---`.
+                    continue
+                if self.root is not None:
+                    _refuse(event.start_mark, "a second document begins; import each from a file of its own")
+                self.root = node
+        for number, line in enumerate(self._lines, 1):
+            if line.startswith("\ufeff"):  # libyaml takes the mark for indentation, and PyYAML for a part of the name.
+                self.doubts[f"line {number}: programs disagree about a byte order mark within a file; remove it"] = None
+        if re.search(r"[&?]\S", text):
+            self._check_indicators(yaml.scan(text, loader_class))
+
+    def _next_event(self) -> Any:
+        try:
+            return self._loader.get_event()
+        except (ValueError, OverflowError):  # Only PyYAML's own scanner raises these.
+            _refuse(self._loader.get_mark(), "it is not YAML: an escape is no character; put a backslash in single quotes")
+
+    def _line_at(self, mark: Any) -> str:
+        return self._lines[mark.line] if mark.line < len(self._lines) else ""
+
+    def _check_indicators(self, tokens: Iterator[Any]) -> None:
+        """Note where the parsers end an anchor or a `?` without a space, as in `&an:chor` and `{?name: 1}`."""
+        for token in tokens:
+            start, end = token.start_mark, token.end_mark
+            is_question_mark = isinstance(token, yaml.KeyToken) and end.column > start.column
+            if not is_question_mark and not isinstance(token, yaml.AnchorToken):
+                continue
+            if self._line_at(end)[end.column : end.column + 1] not in " \t,]}":
+                sign = "?" if is_question_mark else "&"
+                words = f"programs disagree about what follows {sign} here; add a space, or put the text in quotes"
+                self.doubts[f"line {start.line + 1}: {words}"] = None
+
+    def _node(self, event: Any, depth: int) -> yaml.Node:
+        """Check and count the node that begins with an event. Messages do not quote it, because it may be a password."""
         if isinstance(event, yaml.AliasEvent):
-            if event.anchor not in self.anchors:
-                _refuse(event.start_mark, "undefined alias; put a value that begins with * in quotes")
-            node = super().compose_node(parent, index)
-            self._count_alias(event)
-            return node
+            return self._aliased_node(event)
         if event.tag not in (None, "!", *(_TAG + name for name in _TAGS[type(event)])):
-            _refuse(event.start_mark, "the tag is not supported; put a value that begins with ! in quotes")
-        if event.tag == _TAG + "null" and event.value.lower() not in ("", "~", "null"):
-            _refuse(event.start_mark, "a value with the tag !!null would be lost")
-        if event.anchor in self.anchors:
-            _refuse(event.start_mark, "the anchor occurs twice; put a value that begins with & in quotes")
-        if event.anchor and isinstance(event, yaml.ScalarEvent) and not event.value and not event.style:
-            _refuse(event.start_mark, "the anchor has no value; write null, or put a value that begins with & in quotes")
-        if self._depth >= DEPTH:
+            _refuse(event.start_mark, _FOREIGN_TAG)
+        if depth >= DEPTH:
             _refuse(event.start_mark, "it is nested too deeply")
-        self._depth += 1
-        node = super().compose_node(parent, index)
-        self._depth -= 1
-        if isinstance(node, yaml.ScalarNode):
-            if event.tag == "!":
-                node.tag = _TAG + "str"
-            elif event.tag is None and node.style is None and _NUMBER.fullmatch(node.value):
-                node.tag = _TAG + "float"  # For PyYAML, 1e3 is text.
-        self._size = self._size[0] + 1, self._size[1] + len(getattr(event, "value", ""))
+        before = self._size
         if event.anchor is not None:
-            self._sizes[event.anchor] = self._size[0] - before[0], self._size[1] - before[1]
+            self._anchors[event.anchor] = None
+        node = self._scalar(event) if isinstance(event, yaml.ScalarEvent) else self._collection(event, depth)
+        self._size = self._size[0] + 1, self._size[1] + len(getattr(event, "value", ""))
+        if event.anchor is not None and self._anchors[event.anchor] is None:  # The same anchor further inside is the later one.
+            self._anchors[event.anchor] = node, self._size[0] - before[0], self._size[1] - before[1]
         return node
 
-    def _count_alias(self, event: Any) -> None:
-        if event.anchor not in self._sizes:
+    def _collection(self, start: Any, depth: int) -> yaml.Node:
+        items = []
+        while not isinstance(event := self._next_event(), yaml.CollectionEndEvent):
+            items.append(self._node(event, depth + 1))
+        mark = start.start_mark
+        if isinstance(start, yaml.SequenceStartEvent):
+            return yaml.SequenceNode(_TAG + "seq", items, mark)
+        return yaml.MappingNode(_TAG + "map", list(zip(items[::2], items[1::2], strict=True)), mark)
+
+    def _scalar(self, event: Any) -> yaml.Node:
+        tag, end = event.tag, event.end_mark
+        if tag == _TAG + "null" and event.value.lower() not in ("", "~", "null"):
+            _refuse(event.start_mark, "a value with the tag !!null would be lost")
+        if tag == "!":
+            tag = _TAG + "str"
+        elif tag is None and not event.style and _NUMBER_OF_YAML_1_2.fullmatch(event.value):
+            tag = _TAG + "float"
+        elif tag is None:
+            tag = self._loader.resolve(yaml.ScalarNode, event.value, event.implicit)
+        if tag == _TAG + "null" and not event.value and (event.anchor or _LOST_VALUE.match(self._line_at(end), end.column)):
+            words = f"the value is null; put one that begins with {'&' if event.anchor else '#'} in quotes"
+            self.doubts[f"line {event.start_mark.line + 1}: {words}"] = None
+        return yaml.ScalarNode(tag, event.value, event.start_mark, end, event.style)
+
+    def _aliased_node(self, event: Any) -> yaml.Node:
+        if event.anchor not in self._anchors:
+            _refuse(event.start_mark, "undefined alias; put a value that begins with * in quotes")
+        if (anchored := self._anchors[event.anchor]) is None:
             _refuse(event.start_mark, f"the alias {quoted(event.anchor)} is inside of its own anchor")
-        nodes_count, characters_count = self._sizes[event.anchor]
+        node, nodes_count, characters_count = anchored
         self._size = self._size[0] + nodes_count, self._size[1] + characters_count
         self._aliased = self._aliased[0] + nodes_count, self._aliased[1] + characters_count
         if self._aliased[0] > ALIASED_NODES_COUNT or self._aliased[1] > ALIASED_CHARACTERS_COUNT:
             limit = f"{ALIASED_NODES_COUNT:,} names and values, or {ALIASED_CHARACTERS_COUNT:,} characters"
             _refuse(event.start_mark, f"the aliases add more than {limit}")
+        return node
 
 
 def _value_of(node: yaml.Node, doubts: dict[str, None]) -> Any:
@@ -159,8 +205,6 @@ def _value_of(node: yaml.Node, doubts: dict[str, None]) -> Any:
         return [_value_of(item, doubts) for item in node.value]
     kind, text = node.tag.removeprefix(_TAG), _text_of(node)
     if kind == "null":
-        if not text and _LOST_VALUE.match(node.end_mark.buffer or "", node.end_mark.pointer):
-            doubts[f"line {node.start_mark.line + 1}: the value is null; put one that begins with # in quotes"] = None
         return None
     if kind == "bool" and text.lower() in ("true", "false"):
         return text.lower() == "true"
@@ -181,9 +225,9 @@ def _text_of(node: yaml.Node) -> str:
         _refuse(node.start_mark, "half of a surrogate pair is not text")
 
 
-def _mapping_of(node: yaml.MappingNode, doubts: dict[str, None]) -> dict[str, Any]:
+def _mapping_of(node: yaml.MappingNode, doubts: dict[str, None]) -> _Table:
     own: dict[str, Any] = {}
-    merged: dict[str, Any] = {}
+    table = _Table()
     lines: dict[str | None, int] = {}
     for key, value in node.value:
         if not isinstance(key, yaml.ScalarNode):
@@ -200,5 +244,9 @@ def _mapping_of(node: yaml.MappingNode, doubts: dict[str, None]) -> dict[str, An
         for source in reversed(value.value if isinstance(value, yaml.SequenceNode) else [value]):
             if not isinstance(source, yaml.MappingNode):
                 _refuse(key.start_mark, "<< needs a mapping, or a list of mappings")
-            merged |= _mapping_of(source, doubts)
-    return merged | own
+            merged = _mapping_of(source, doubts)
+            table.update(merged)
+            table.lines.update(merged.lines)
+    table.update(own)
+    table.lines.update({name: lines[name] for name in own})
+    return table
