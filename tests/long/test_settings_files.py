@@ -1,22 +1,107 @@
 """A file gives the same instance through `hraft import` and a mirror as through its own reader and the model's library."""
 
+import dataclasses
+from datetime import date
 from importlib.util import find_spec
+from typing import Any
 
 import pydantic
+import pytest
 from hypothesis import event, given, settings
 
+from hraft import InvalidSettings
 from hraft.client.mirrors.settings import SettingsReader
 from tests.support.requirements import require
 
 require("pydantic_settings", find_spec("pydantic_settings"), 'pip install -e ".[integration]"')
 
-from tests.support.drawn_settings import files, judge  # noqa: E402
+from tests.support.drawn_settings import IMPORTS, files, from_file, from_store, is_same, judge  # noqa: E402
 
 
 @settings(max_examples=300)
 @given(files())
 def test_a_file_gives_the_same_instance_or_a_message(file):
     event(judge(*file))
+
+
+EVERYWHERE = ['""', '" "', '"a"', '"null"', '"false"', '"5"', "0", "5", "-1.5", "1.10", "true", "false", "[]", "{}", '[1, "a"]']
+SCALARS = {
+    "json": [*EVERYWHERE, "null", "1e3", '{"a": null}'],
+    "toml": [*EVERYWHERE, "1e3", "0x10", "inf", "2027-01-01", "2027-01-01T03:04:05", "03:04:05", "{a = false}"],
+    "yaml": [*EVERYWHERE, "", "~", "null", "''", "|", "a", "no", "010", "22:22", ".inf", "2027-01-01", "{a: }", "[~]", "&anchor"],
+}
+NULLS = [("json", "null"), ("yaml", ""), ("yaml", "~"), ("yaml", "null"), ("yaml", "&anchor"), ("yaml", "# none")]
+#: For each format, a field with the scalar, and a table that has the scalar beside a string.
+FORMS = {
+    "json": ('{"field": %s}', '{"field": {"entry": %s, "other": "a"}}'),
+    "toml": ("field = %s", '[field]\nentry = %s\nother = "a"'),
+    "yaml": ("field: %s\n", "field:\n  entry: %s\n  other: a"),
+}
+ANNOTATIONS = [
+    str,
+    str | None,
+    int,
+    int | None,
+    float,
+    bool,
+    bool | None,
+    bool | str,
+    int | str,
+    date,
+    list,
+    list[str],
+    dict,
+    Any,
+]
+UNTYPED = [dict, dict[str, Any], dict[str, Any] | None, dict[str, object]]
+#: What JSON does not have.
+ONLY_TEXT = {"inf", ".inf", "2027-01-01", "2027-01-01T03:04:05", "03:04:05", "no", "010", "22:22"}
+
+
+def model_with(annotation, library):
+    if library == "pydantic":
+        return pydantic.create_model("Settings", field=(annotation, ...), summary=(str, ""))
+    return dataclasses.make_dataclass("Settings", [("field", annotation), ("summary", str, "")])
+
+
+@pytest.mark.parametrize("library", ["msgspec", "pydantic"])
+@pytest.mark.parametrize("kind", SCALARS)
+@pytest.mark.parametrize("annotation", ANNOTATIONS, ids=str)
+def test_each_scalar_gives_the_same_field_or_a_message(annotation, kind, library):
+    model = model_with(annotation, library)
+    for scalar in SCALARS[kind]:
+        text = FORMS[kind][0] % scalar
+        expected = from_file(model, kind, text)
+        found, messages = from_store(model, kind, text, IMPORTS[0])
+        if expected is not None:
+            assert is_same(found, expected) or "p/field" in messages or "line 1" in messages, text
+        elif (kind, scalar) in NULLS:  # Otherwise, a mirror reads more spellings than the libraries do.
+            assert "p/field" in messages, text
+
+
+@pytest.mark.parametrize("library", ["msgspec", "pydantic"])
+@pytest.mark.parametrize("kind", SCALARS)
+@pytest.mark.parametrize("annotation", UNTYPED, ids=str)
+def test_each_scalar_in_a_table_without_types_arrives_as_it_is(annotation, kind, library):
+    model = model_with(annotation, library)
+    for scalar in SCALARS[kind]:
+        text = FORMS[kind][1] % scalar
+        for imports in IMPORTS:
+            found, messages = from_store(model, kind, text, imports)
+            if scalar in ONLY_TEXT:
+                assert "p/field" in messages or "line 2" in messages, text
+            else:
+                assert is_same(found, from_file(model, kind, text)), text
+                assert not messages or scalar == "&anchor", text
+
+
+@pytest.mark.parametrize(("kind", "scalar"), NULLS)
+@pytest.mark.parametrize("annotation", ANNOTATIONS, ids=str)
+def test_without_a_model_null_gives_the_same_field_or_a_message(annotation, kind, scalar):
+    model, text = model_with(annotation, "pydantic"), FORMS[kind][0] % scalar
+    found, messages = from_store(model, kind, text, [()])
+    is_named = "'field'" in messages and (kind != "yaml" or "line 1" in messages)
+    assert isinstance(found, InvalidSettings) or is_same(found, from_file(model, kind, text)) or is_named
 
 
 class Db(pydantic.BaseModel):

@@ -1,4 +1,4 @@
-"""Hypothesis draws models of settings with files for them. The judge is `tomllib` or `json`, and then msgspec or pydantic."""
+"""Hypothesis draws models of settings with files for them. The judge is the format's reader, and then msgspec or pydantic."""
 
 import dataclasses
 import enum
@@ -7,21 +7,25 @@ import sys
 from copy import deepcopy
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
+from functools import partial
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Annotated, Any, Literal, NamedTuple
 from unittest import mock
 
 import msgspec
 import pydantic
+import pytest
 import tomli_w
+import yaml
 from hypothesis import strategies as st
 from pydantic_settings import BaseSettings
 
 from hraft import InvalidSettings
-from hraft.cli.store.key_files.formats import read_keys
-from hraft.cli.store.key_files.nested import String
 from hraft.client.mirrors.settings import SettingsReader
+from tests.cli.cli_doubles import run
+from tests.cli.store.import_doubles import Node
 
 if sys.version_info >= (3, 11):
     import tomllib
@@ -33,6 +37,11 @@ ODD_TEXTS = ("", " a ", "on", "false", "1", "1.10", "[1]", '{"a": 1}', "2027-01-
 TEXTS = st.sampled_from(ODD_TEXTS) | st.text("ab/ \"'\\", max_size=4)
 FLOATS = st.floats(allow_nan=False)
 DAYS = st.dates(date(1990, 1, 1), date(2100, 1, 1))
+ATTRIBUTES = ("host", "port", "db", "page_size")
+ALIASES = {"page_size": "page-size", "db": "DB.main"}
+WITH_MODEL = ("--model", "program:Settings")
+#: Into an empty store, and over the keys that an import without a model has written.
+IMPORTS = [[WITH_MODEL], [(), WITH_MODEL], [(), (*WITH_MODEL, "--prune")]]
 _numbers = count()
 
 
@@ -54,7 +63,16 @@ ANYTHING = st.recursive(
     lambda inner: st.lists(inner, max_size=2) | st.dictionaries(st.sampled_from(ODD_NAMES), inner, max_size=2),
     max_leaves=3,
 )
+#: What JSON can hold. In a table without types, all of it must arrive as it is.
+OF_JSON = st.recursive(
+    st.none() | st.booleans() | st.integers(-5, 5) | TEXTS | st.sampled_from([1.5, 1.0, "null"]),
+    lambda inner: st.lists(inner, max_size=2) | st.dictionaries(st.sampled_from(ODD_NAMES), inner, max_size=2),
+    max_leaves=4,
+)
+TABLES = st.dictionaries(st.sampled_from(ODD_NAMES), OF_JSON, max_size=3)
 SCALARS = [
+    Kind(dict[str, Any], TABLES),
+    Kind(dict, TABLES),
     Kind(str, TEXTS),
     Kind(int, st.integers(-(2**63), 2**63 - 1)),
     Kind(float, FLOATS | st.integers(-9, 9)),
@@ -115,12 +133,12 @@ def models(draw, library, depth, tag=None, is_root=False):
     """Each model has the field `summary`, which is computed from the others unless the file has it."""
     forms = ["model", "dataclass", *["settings"] * is_root] if library == "pydantic" else ["struct", *["dataclass"] * (not tag)]
     form = draw(st.sampled_from(forms))
-    attributes = draw(st.lists(st.sampled_from(["host", "port", "db", "page_size"]), min_size=1, max_size=3, unique=True))
+    attributes = draw(st.lists(st.sampled_from(ATTRIBUTES), min_size=1, max_size=3, unique=True))
     has_aliases = (form, library) != ("dataclass", "msgspec") and draw(st.booleans())
     required, optional, fields, is_clear = {}, {}, [], True
     for attribute in attributes:
         kind = draw(kinds(library, depth))
-        name = {"page_size": "page-size", "db": "DB.main"}.get(attribute, attribute) if has_aliases else attribute
+        name = ALIASES.get(attribute, attribute) if has_aliases else attribute
         has_default = draw(st.sampled_from([True, True, False]))
         (optional if has_default else required)[name] = kind.values
         is_clear &= kind.is_clear
@@ -188,39 +206,88 @@ def _shown(value):
     return repr(value.normalize() if isinstance(value, Decimal) else value)
 
 
+def text_of(document, name):
+    """Return a document as a file with this name. Raises TypeError for null in TOML, and for a time in YAML."""
+    if name.endswith("toml"):
+        return tomli_w.dumps(document)
+    if name.endswith("json"):
+        return json.dumps(document, default=lambda value: value.isoformat())
+    try:
+        return yaml.safe_dump(document, sort_keys=False)
+    except yaml.representer.RepresenterError as error:
+        raise TypeError(document) from error
+
+
 @st.composite
 def files(draw):
-    """Return a model, the name and the text of a file, whether text can tell its types, and the environment."""
+    """Return a model, the name and the text of a file, whether text can tell its types, and the environment.
+
+    The last item says how the file is imported: the options of each command.
+    """
     model = draw(models(draw(st.sampled_from(["msgspec", "pydantic"])), 2, is_root=True))
     document = draw(model.values)
     environment = draw(st.sampled_from([{}, {"SUMMARY": "from outside"}, {"DB__SUMMARY": "from outside"}]))
-    if draw(st.booleans()):
-        try:
-            return model.annotation, "a.toml", tomli_w.dumps(document), model.is_clear, environment
-        except TypeError:  # TOML has no null.
-            pass
-    return model.annotation, "a.json", json.dumps(document, default=lambda value: value.isoformat()), model.is_clear, environment
+    name = draw(st.sampled_from(["a.json", "a.toml", "a.yaml"]))
+    try:
+        text = text_of(document, name)
+    except TypeError:
+        name, text = "a.json", text_of(document, "a.json")
+    is_clear = model.is_clear and ".inf" not in text  # In YAML, that stays text.
+    return model.annotation, name, text, is_clear, environment, draw(st.sampled_from(IMPORTS))
 
 
-def judge(model, name, text, is_clear, environment):
+def from_file(model, name, text):
+    """Return the instance that the libraries build from a file, or None if they refuse it."""
+    readers = {"json": json.loads, "toml": tomllib.loads, "yaml": partial(yaml.load, Loader=yaml.CSafeLoader)}
+    document = readers[name.rpartition(".")[2]](text)
+    try:
+        if hasattr(model, "__pydantic_validator__"):
+            return model(**document)
+        return msgspec.convert(
+            document, model, strict=False, dec_hook=lambda kind, given: given if kind is object else kind(given)
+        )
+    except Exception:
+        return None
+
+
+def from_store(model, name, text, imports):
+    """Import a file with each of these lists of options. Return what a mirror reads, and the last messages of the command."""
+    node = Node("writer")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setitem(sys.modules, "program", SimpleNamespace(Settings=model))
+        patch.setattr(sys, "path", list(sys.path))
+        for options in imports:
+            words = "import", "-", "--prefix", "p/", "--format", name.rpartition(".")[2], *options
+            result, _ = run(node, *words, stdin=text.encode(), is_json=True)
+    stored = json.loads(run(node, "export", "--prefix", "p/")[1])
+    keys = {key: value.encode() for key, value in stored.items()}
+    reader = SettingsReader(model, "p/")
+    found = reader.read(keys, keys)
+    assert result.exit_code or not reader.warnings or "warning" in result.stderr, f"only the mirror warns: {reader.warnings}"
+    return found, result.stderr
+
+
+def is_same(found, expected):
+    return not isinstance(found, InvalidSettings) and _shown(found) == _shown(expected)
+
+
+def judge(model, name, text, is_clear, environment, imports):
     """Check one file. Return "refused" if its library refuses it, "message" after a message that names a key, or "same"."""
     with mock.patch.dict("os.environ", environment, clear=True):
-        document = tomllib.loads(text) if name.endswith("toml") else json.loads(text)
-        try:
-            if hasattr(model, "__pydantic_validator__"):
-                expected = model(**document)
-            else:
-                expected = msgspec.convert(document, model, strict=False, dec_hook=lambda kind, given: kind(given))
-        except Exception:
+        if (expected := from_file(model, name, text)) is None:
             return "refused"
-        warnings = []
-        keys = {key.decode(): value for key, value in read_keys(text.encode(), name, None, warnings.append).items()}
-        reader = SettingsReader(model, "web/")
-        found = reader.read(keys, keys)
-        findings = reader.check(keys, [key for key, value in keys.items() if isinstance(value, String)])
-        if not isinstance(found, InvalidSettings) and _shown(found) == _shown(expected):
-            assert not is_clear or not (findings.errors or findings.unknown or reader.warnings), f"false alarm: {findings}"
-            return "same"
-        assert not is_clear, f"{keys} gives\n{found!r} and not\n{expected!r}"
-        assert warnings or any(findings), f"{keys} gives, in silence,\n{found!r} and not\n{expected!r}"
+        found, messages = from_store(model, name, text, imports)
+    if is_same(found, expected):
+        assert not is_clear or '"error"' not in messages, f"false alarm: {messages}"
+        return "same"
+    assert not is_clear, f"the keys give\n{found!r} and not\n{expected!r}\n{messages}"
+    if '"error"' in messages:  # Nothing was written.
+        assert "'p/" in messages, messages
         return "message"
+    assert not isinstance(found, InvalidSettings), f"the check has missed {found!r}"
+    for attribute in ATTRIBUTES:
+        if _shown(getattr(found, attribute, None)) != _shown(getattr(expected, attribute, None)):
+            is_named = any(f"'p/{name}" in messages for name in (attribute, ALIASES.get(attribute, attribute)))
+            assert is_named or "line " in messages, f"the keys give, in silence,\n{found!r} and not\n{expected!r}"
+    assert messages, f"the keys give, in silence,\n{found!r} and not\n{expected!r}"
+    return "message"

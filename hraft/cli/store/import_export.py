@@ -19,6 +19,7 @@ from hraft.cli.store.keys import read_input, revision_option
 from hraft.cli.store.marks import is_mark, report_marks, without_passed_marks
 from hraft.cli.store.prefix_import import PrefixImport
 from hraft.cli.store.prefix_reading import items_at, read_prefix
+from hraft.cli.store.untyped_tables import with_whole_tables
 from hraft.client.client import Client
 from hraft.client.transactions import Put, to_bytes
 from hraft.errors import HraftError
@@ -63,6 +64,9 @@ def import_keys(
     name such as `/shop/` is stored as JSON in the key of its table. Without --model, each null gets a warning, because a
     program cannot tell it from the string `null`.
 
+    With --model, a table whose entries would lose their types, such as a `dict[str, Any]`, is stored as JSON in one key. The
+    keys that an earlier import has written for these entries are deleted. Entries that the file lacks stay until --prune.
+
     The JSON can also be the output of `consul kv export` or `etcdctl get -w json`. Output of etcdctl with only empty values may
     come from `--keys-only`, and is refused if it would empty a key.
 
@@ -90,6 +94,8 @@ def import_keys(
         warn(f"the keys begin with {prefix!r} without a slash; did you mean --prefix {prefix}/?")
     model = None if model_name is None else _model_check(session, model_name, prefix, warn)
     values = _read_file(file, kind, prefix, model, is_pruning, warn)
+    if model is not None:
+        values = with_whole_tables(values, bytes_of(prefix), model.trial)
     if model is not None and is_pruning:
         try:
             model.check(values)  # The file must be complete, so its errors need no node.
@@ -105,7 +111,8 @@ def import_keys(
         whole = PrefixImport(session, bytes_of(prefix), wanted, is_pruning, model, warn) if is_pruning or model else None
         if is_dry_run:
             changes, deletions = (await whole.plan(client))[:2] if whole else (await changes_of(session, client, puts), [])
-            _print_changes(session, changes, deletions)
+            # A table can have gained entries of the store, which stay out of the log of a CI.
+            _print_changes(session, [(change, Put(put.key, wanted[to_bytes(put.key)])) for change, put in changes], deletions)
             return len(changes), len(deletions)
         revisions: list[int] = []
         try:
@@ -118,7 +125,9 @@ def import_keys(
                 hint_at_undo(session, prefix, values, revisions[0] - 1)
 
     changed_count, deleted_count = session.run(body)
-    _print_counts(session, changed_count, len(values) - changed_count, deleted_count if is_pruning else None, is_dry_run)
+    _print_counts(
+        session, changed_count, len(values) - changed_count, deleted_count if is_pruning or deleted_count else None, is_dry_run
+    )
 
 
 def _check_pruned_prefix(prefix: str) -> None:

@@ -18,10 +18,14 @@ from hraft.cli.printing import Printing, complain
 from hraft.cli.store.key_files.entries import Entry, Warn
 from hraft.cli.store.key_files.nested import NonString, String
 from hraft.cli.store.model_variables import Variables, settings_in
+from hraft.cli.store.untyped_tables import Table
 from hraft.client.errors import InvalidSettings
 from hraft.client.mirrors.settings import SettingsReader
+from hraft.client.mirrors.settings.reader import Findings
 from hraft.client.mirrors.settings.sources import Role, ignores_arguments, library_version, only_sources
 from hraft.errors import printable
+
+_TEXT_IN_TABLE = "the table is stored as JSON, so its dates, times, inf and nan are read as text"
 
 
 class WrongKeys(ValueError):
@@ -119,6 +123,17 @@ class ModelCheck:
         """Return whether the file has an empty line for this key, which the model ignores."""
         return self._variables is not None and self._variables.has_placeholder_for(_text(key[len(self._prefix) :]))
 
+    def trial(self, values: Mapping[bytes, bytes]) -> Findings:
+        """Return what is wrong with these keys, which have their prefix, and report nothing."""
+        with _running_program(is_trial=True):
+            return self._findings(values)
+
+    def _findings(self, keys: Mapping[bytes, bytes]) -> Findings:
+        values = {_text(key[len(self._prefix) :]): value for key, value in keys.items()}
+        strings = {name for name, value in values.items() if isinstance(value, String)}
+        non_strings = {name for name, value in values.items() if isinstance(value, NonString)}
+        return self._reader.check({name: bytes(value) for name, value in values.items()}, strings, non_strings)
+
     def check(
         self,
         of_file: Mapping[bytes, bytes],
@@ -131,14 +146,12 @@ class ModelCheck:
         `kept` are the keys that only the store has. Those that are `expiring`, such as locks, need not be known to the model.
         `deleted` are the keys that the import prunes.
         """
-        values = {_text(key[len(self._prefix) :]): value for key, value in {**kept, **of_file}.items()}
-        strings = {name for name, value in values.items() if isinstance(value, String)}
-        non_strings = {name for name, value in values.items() if isinstance(value, NonString)}
-        values = {name: bytes(value) for name, value in values.items()}
+        values = {_text(key[len(self._prefix) :]): bytes(value) for key, value in {**kept, **of_file}.items()}
         with _running_program():
-            findings = self._reader.check(values, strings, non_strings)
+            findings = self._findings({**kept, **of_file})
+        tables = {_text(key) for key, value in of_file.items() if isinstance(value, Table)}
         for key, doubt in findings.doubts.items():
-            self._warn(f"{key!r}: {doubt}")
+            self._warn(f"{key!r}: {_TEXT_IN_TABLE if key in tables else doubt}")
         temporary, stored = set(map(_text, expiring)), set(map(_text, kept))
 
         def origin(keys: Collection[str]) -> str:

@@ -12,6 +12,7 @@ from hraft.cli.store.bulk_write import (
     PartlyWritten,
     Tally,
     check_permissions,
+    check_sizes,
     fits_into_transaction,
     reporting,
     write_in_parts,
@@ -19,6 +20,7 @@ from hraft.cli.store.bulk_write import (
 from hraft.cli.store.key_files.entries import Warn, quoted
 from hraft.cli.store.marks import is_mark, report_marks
 from hraft.cli.store.prefix_reading import read_prefix
+from hraft.cli.store.untyped_tables import replaced_keys_of, warn_of_hidden_entries, with_stored_entries
 from hraft.client.client import Client
 from hraft.client.results import DeleteDone
 from hraft.client.transactions import Compare, Comparison, Delete, Put
@@ -61,9 +63,13 @@ class PrefixImport:
         """Read the prefix, and check the state that it would have. Raises Forbidden or WrongKeys, and writes nothing."""
         pairs, revision = await read_prefix(self._session, client, self._prefix, "import", self._warn)
         present = {pair.key: (pair.value, pair.lease) for pair in pairs}
+        values = self._values
+        if not self._is_pruning:
+            values = with_stored_entries(values, {pair.key: pair.value for pair in pairs}, self._warn)
+            check_sizes([Put(key, value) for key, value in values.items() if value is not self._values[key]])
         changes = [
             ("changed" if key in present else "new", Put(key, value))
-            for key, value in self._values.items()
+            for key, value in values.items()
             if present.get(key) != (value, None)
         ]
         if leased := [pair.key for pair in pairs if pair.lease is not None and pair.key in self._values]:
@@ -73,7 +79,8 @@ class PrefixImport:
         spared = {*marks, *(pair.key for pair in others if pair.lease is not None)}
         if self._model is not None:  # The real value of a placeholder may have been set by hand.
             spared |= {pair.key for pair in others if pair.value and self._model.has_placeholder_for(pair.key)}
-        deletions = [pair.key for pair in others if self._is_pruning and pair.key not in spared]
+        replaced = replaced_keys_of(self._values)
+        deletions = [pair.key for pair in others if (self._is_pruning or pair.key in replaced) and pair.key not in spared]
         if self._is_pruning:
             report_marks(marks, "not pruned", "`hraft del` deletes them", self._warn)
         unchecked = [key for key in (*self._values, *deletions) if key not in self._permitted]
@@ -82,12 +89,14 @@ class PrefixImport:
         guards = [Compare(key).lease == 0 for key in deletions]
         if self._model is None:
             return Plan(changes, deletions, guards, is_guarded=True)
-        kept = {pair.key: pair.value for pair in others if not self._is_pruning or pair.key in spared}
-        self._model.check(self._values, kept, spared, deletions)
+        deleted = set(deletions)
+        kept = {pair.key: pair.value for pair in others if pair.key not in deleted}
+        warn_of_hidden_entries(self._values, kept, self._warn)
+        self._model.check(values, kept, spared, [key for key in deletions if key not in replaced])
         if len(pairs) > limits.TRANSACTION_KEYS_COUNT - 2 * limits.TRANSACTION_OPERATIONS_COUNT:
             return Plan(changes, deletions, guards, is_guarded=False)
         # The comparison of a prefix sees only the keys that exist, so each key that must stay needs its own.
-        staying = [*kept, *(key for key, value in self._values.items() if present.get(key) == (value, None))]
+        staying = [*kept, *(key for key, value in values.items() if present.get(key) == (value, None))]
         guards = [Compare(self._prefix, is_prefix=True).mod_revision < revision + 1]
         guards += [Compare(key).version > 0 for key in staying]
         most_count = limits.TRANSACTION_OPERATIONS_COUNT
