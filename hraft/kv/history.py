@@ -20,7 +20,7 @@ from hraft.limits import DEFAULTS, StoreLimits
 #: The last compacted events stay in memory for watchers that have not received them yet.
 _KEPT_EVENTS_COUNT = 1_000
 #: Estimated memory of an event in addition to its key and values.
-_EVENT_BYTES = 256
+EVENT_BYTES = 256
 _revision_of = attrgetter("revision")
 
 
@@ -35,7 +35,7 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     @property
     def size_bytes(self) -> int:
         record, previous = self.record, self.previous
-        return _EVENT_BYTES + len(self.key) + (len(record.value) if record else 0) + (len(previous.value) if previous else 0)
+        return EVENT_BYTES + len(self.key) + (len(record.value) if record else 0) + (len(previous.value) if previous else 0)
 
 
 class Change(msgspec.Struct, frozen=True):

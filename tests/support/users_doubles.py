@@ -79,7 +79,10 @@ class GuardedSite:
         client = self.begin(method, target, body, who, **headers)
         if target == "/v1/requests":  # It counts for some seconds.
             self.served.clock.advance(10.0)
-        head, _, content = client.received().partition(b"\r\n\r\n")
+        if not (received := client.received()):  # A large response is rendered in later turns.
+            self.served.clock.pump([0.001] * 10)
+            received = client.received()
+        head, _, content = received.partition(b"\r\n\r\n")
         client.hang_up()
         first, *lines = head.decode("latin-1").split("\r\n")
         told = {name.lower(): value for name, _, value in (line.partition(": ") for line in lines)}

@@ -42,6 +42,12 @@ def hint_at_undo(session: Session, prefix: str, keys: Collection[bytes], revisio
     complain(f"  {hraft} import {file}{option}{prune}")
 
 
+def hint_at_backup(session: Session, revision: int) -> None:
+    """Name the revision before an import that is too large for the history. It is still there if the import has ended early."""
+    if not session.printing.is_json:
+        complain(f"hraft: the import began after revision {revision}; once the history has lost that, an undo needs a backup")
+
+
 def _common_folder(keys: Collection[bytes]) -> str:
     """Return the longest prefix of all keys that ends with a slash, and that a command line can contain."""
     shared, last = min(keys).partition(b"\0")[0], max(keys)

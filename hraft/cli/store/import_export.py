@@ -12,7 +12,8 @@ import click
 from hraft.cli.printing import complain, field, shortened, shown
 from hraft.cli.session import Session, bytes_of, offline, pass_session
 from hraft.cli.store.bulk_write import changes_of, check_sizes, first_with_value, write_keys
-from hraft.cli.store.hints import can_be_pruned, hint_at_prefix, hint_at_undo
+from hraft.cli.store.hints import can_be_pruned, hint_at_backup, hint_at_prefix, hint_at_undo
+from hraft.cli.store.history_room import HistoryRoom
 from hraft.cli.store.key_files.entries import Incomplete, Omitted, Warn, quoted
 from hraft.cli.store.key_files.formats import READERS, WRITERS, file_of, read_keys
 from hraft.cli.store.keys import read_input, revision_option
@@ -108,7 +109,10 @@ def import_keys(
     async def body(client: Client) -> tuple[int, int]:
         wanted = await without_passed_marks(client, values, warn)
         puts = [Put(key, value) for key, value in wanted.items()]
-        whole = PrefixImport(session, bytes_of(prefix), wanted, is_pruning, model, warn) if is_pruning or model else None
+        room = HistoryRoom(warn)
+        whole = PrefixImport(session, bytes_of(prefix), wanted, is_pruning, model, warn, room) if is_pruning or model else None
+        if whole is None:
+            await room.read_and_check(client, wanted)
         if is_dry_run:
             changes, deletions = (await whole.plan(client))[:2] if whole else (await changes_of(session, client, puts), [])
             # A table can have gained entries of the store, which stay out of the log of a CI.
@@ -121,7 +125,9 @@ def import_keys(
             return await write_keys(session, client, puts, warn, revisions.append), 0
         finally:
             # Also after Ctrl-C, with which a user stops a wrong import. The counts or the error remain the last line.
-            if revisions:
+            if revisions and room.is_exceeded:
+                hint_at_backup(session, revisions[0] - 1)
+            elif revisions:
                 hint_at_undo(session, prefix, values, revisions[0] - 1)
 
     changed_count, deleted_count = session.run(body)

@@ -17,6 +17,7 @@ from hraft.cli.store.bulk_write import (
     reporting,
     write_in_parts,
 )
+from hraft.cli.store.history_room import HistoryRoom
 from hraft.cli.store.key_files.entries import Warn, quoted
 from hraft.cli.store.marks import is_mark, report_marks
 from hraft.cli.store.prefix_reading import read_prefix
@@ -54,9 +55,11 @@ class PrefixImport:
         is_pruning: bool,
         model: ModelCheck | None,
         warn: Warn,
+        room: HistoryRoom,
     ) -> None:
         self._session, self._prefix, self._values = session, prefix, values
         self._is_pruning, self._model, self._warn = is_pruning, model, warn
+        self._room = room
         self._permitted: set[bytes] = set()
 
     async def plan(self, client: Client) -> Plan:
@@ -86,6 +89,7 @@ class PrefixImport:
         unchecked = [key for key in (*self._values, *deletions) if key not in self._permitted]
         await check_permissions(self._session, client, [Put(key, b"") for key in unchecked])
         self._permitted.update(unchecked)
+        self._room.check(self._values, deletions, pairs)
         guards = [Compare(key).lease == 0 for key in deletions]
         if self._model is None:
             return Plan(changes, deletions, guards, is_guarded=True)

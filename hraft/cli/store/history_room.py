@@ -1,0 +1,73 @@
+"""Finds out before an import whether the history of the store can hold all its changes, which its undo needs."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from hraft import limits
+from hraft.cli.store.key_files.entries import Warn
+from hraft.client.client import Client
+from hraft.client.errors import Forbidden, Refused
+from hraft.client.results import GetDone, KeyValue
+from hraft.client.transactions import Get
+from hraft.errors import ResultTooLarge
+from hraft.kv.history import EVENT_BYTES
+
+
+class HistoryRoom:
+    """Counts the changes of one import as `hraft.kv.history` does, and warns if they exceed its limits."""
+
+    def __init__(self, warn: Warn) -> None:
+        self.is_exceeded = False
+        self._warn = warn
+        self._limits = limits.DEFAULTS
+
+    def check(self, values: Mapping[bytes, bytes], deletions: Sequence[bytes], stored: Sequence[KeyValue]) -> None:
+        """Check an import that sets `values` where they differ. `stored` has those of its keys that exist, and may have more."""
+        present = {pair.key: pair for pair in stored}
+        sizes = [_change_bytes(key, value, present.get(key)) for key, value in values.items()]
+        sizes += [EVENT_BYTES + len(key) + len(present[key].value) for key in deletions]
+        self._check_sizes(sizes)
+
+    async def read_and_check(self, client: Client, values: Mapping[bytes, bytes]) -> None:
+        """Check an import that deletes nothing. Its keys are only read if their present values could matter."""
+        if self._fits([EVENT_BYTES + len(key) + len(value) + limits.REQUEST_BODY_BYTES for key, value in values.items()]):
+            return
+        keys, sizes = list(values), list[int]()
+        part_count = limits.TRANSACTION_OPERATIONS_COUNT
+        while part := keys[len(sizes) : len(sizes) + part_count]:
+            try:
+                result = await client.txn(then=[Get(key) for key in part])
+            except Forbidden:
+                return  # The import fails for the same reason, and names the permission that it needs.
+            except Refused as error:
+                if error.code != ResultTooLarge.code or len(part) == 1:
+                    raise
+                part_count = len(part) // 2
+                continue
+            present = {pair.key: pair for done in result.results if isinstance(done, GetDone) for pair in done.pairs}
+            sizes += [_change_bytes(key, values[key], present.get(key)) for key in part]
+            part_count = min(2 * part_count, limits.TRANSACTION_OPERATIONS_COUNT)
+        self._check_sizes(sizes)
+
+    def _fits(self, sizes: Sequence[int]) -> bool:
+        changes_count = len(sizes) - sizes.count(0)
+        return changes_count <= self._limits.history_events_count and sum(sizes) <= self._limits.history_bytes
+
+    def _check_sizes(self, sizes: Sequence[int]) -> None:
+        if not self._fits(sizes):
+            self.is_exceeded = True
+            room = f"{self._limits.history_events_count:,} changes or {self._limits.history_bytes // 2**20} MiB"
+            self._warn(
+                f"this import is larger than the history ({room} of old and new values), "
+                "so only an earlier export or backup can undo it"
+            )
+
+
+def _change_bytes(key: bytes, value: bytes, present: KeyValue | None) -> int:
+    """Return the room that setting a key takes. That is 0 for an unchanged key, which an import does not write."""
+    if present is None:
+        return EVENT_BYTES + len(key) + len(value)
+    if (present.value, present.lease) == (value, None):
+        return 0
+    return EVENT_BYTES + len(key) + len(value) + len(present.value)
