@@ -15,7 +15,7 @@ from hraft.cli.store.bulk_write import changes_of, check_sizes, first_with_value
 from hraft.cli.store.hints import can_be_pruned, hint_at_backup, hint_at_prefix, hint_at_undo
 from hraft.cli.store.history_room import HistoryRoom
 from hraft.cli.store.key_files.entries import Incomplete, Omitted, Warn, quoted
-from hraft.cli.store.key_files.formats import READERS, WRITERS, file_of, read_keys
+from hraft.cli.store.key_files.formats import READERS, WRITERS, file_in_parts, read_keys
 from hraft.cli.store.keys import read_input, revision_option
 from hraft.cli.store.marks import is_mark, report_marks, without_passed_marks
 from hraft.cli.store.prefix_import import PrefixImport
@@ -225,9 +225,11 @@ def export_keys(session: Session, prefix: str, kind: str, revision: int | None, 
     To undo a change, export its prefix with --revision or --from-backup, and import that with --prune. These options also
     leave out the marks of `once` and Celery beat. Together, they read the history in the backup.
 
-    JSON can hold any value. For an .env file, names and values that shells and python-dotenv read differently are refused, and
-    names such as `PATH` affect the program that loads it. For spreadsheets, CSV gets an apostrophe before formulas, and a tab
-    before values such as `1.10` or `true`. `hraft import` removes both.
+    JSON can hold any value. If a key is not UTF-8, the whole file has the form of `etcdctl get -w json`, with a warning.
+
+    For an .env file, names and values that shells and python-dotenv read differently are refused, and names such as `PATH` affect
+    the program that loads it. For spreadsheets, CSV gets an apostrophe before formulas, and a tab before values such as `1.10` or
+    `true`. `hraft import` removes both.
     """
     start, warn = bytes_of(prefix), partial(_warn, session)
 
@@ -255,9 +257,10 @@ def export_keys(session: Session, prefix: str, kind: str, revision: int | None, 
         hint_at_prefix(session, prefix, "export --prefix")
     found = {key[len(start) :]: value for key, value in values.items()}
     try:
-        data = file_of(found, kind, warn)
+        parts = file_in_parts(found, kind, warn)
     except ValueError as error:
         session.fail(HraftError(str(error)))
-    if RECODES_OUTPUT and not data.isascii():
-        warn("before version 7.4, `>` in PowerShell damages characters outside of ASCII; --format json has none")
-    session.printing.raw(data)
+    for part in parts:
+        if RECODES_OUTPUT and not part.isascii():  # Such a file is one part.
+            warn("before version 7.4, `>` in PowerShell damages characters outside of ASCII; --format json has none")
+        session.printing.raw(part)

@@ -54,6 +54,16 @@ def test_each_way_of_writing_is_undone(pairs, prune, monkeypatch):
     assert before == stored(node)
 
 
+@pytest.mark.parametrize("prune", [(), ("--prune",)])
+def test_a_key_that_is_not_text_is_kept_or_brought_back(prune):
+    node = Node("writer")
+    node.set({"p/": "folder", "p/a": "1", "p/empty": ""})
+    node.change("PUT", "/v1/kv/p/%FF", b"\xfe")
+    before = stored(node)
+    undo(node, node.imports({"a": "2", "new": "2"}, "--prefix", "p/", *prune)[0])
+    assert before == stored(node)
+
+
 def test_deletions_in_parts_are_undone():
     node = Node("writer")
     node.set(numbered(130))

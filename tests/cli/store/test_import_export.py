@@ -11,8 +11,10 @@ import pytest
 
 from hraft.cli.printing import Printing
 from hraft.cli.session import Session
+from hraft.cli.store.key_files.formats import file_in_parts
 from hraft.cli.store.progress import progress
 from hraft.client.errors import Compacted, OutcomeUnknown, Refused, Unavailable
+from hraft.operating_system.shell import RECODES_OUTPUT
 from tests.cli.cli_doubles import Terminal, run
 from tests.cli.store.import_doubles import Node, numbered
 
@@ -124,7 +126,14 @@ def test_export_omits_expiring_keys() -> None:
     result, printed = run(node, "export", "--prefix", "a/", "--format", "csv")
     assert (5, "", True) == (result.exit_code, printed, "the value of '2' is not text" in result.stderr)
     node.change("PUT", "/v1/kv/%FF", b"")
-    assert "use `hraft backup`" in run(node, "export")[0].stderr
+    assert "use --format json" in run(node, "export", "--format", "csv")[0].stderr
+
+
+@pytest.mark.parametrize("pairs", [{}, {"": b"", 'é"\n': "\x1bü😀".encode(), "b": b"\xff", "c": b"x" * 70_000, "d": b"1"}])
+def test_an_export_in_parts_is_what_the_json_module_writes(pairs) -> None:
+    document = {key: {"base64": "/w=="} if value == b"\xff" else value.decode() for key, value in pairs.items()}
+    parts = file_in_parts({key.encode(): value for key, value in pairs.items()}, "json", pytest.fail)
+    assert json.dumps(document, indent=2, ensure_ascii=RECODES_OUTPUT) + "\n" == b"".join(parts).decode()
 
 
 def test_an_export_is_of_one_revision() -> None:

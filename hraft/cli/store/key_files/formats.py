@@ -14,7 +14,8 @@ from typing import Final
 
 from hraft.cli.store.key_files.entries import Entry, Warn, quoted
 from hraft.cli.store.key_files.env import read_env, write_env
-from hraft.cli.store.key_files.nested import NonString, read_json, read_toml, write_json
+from hraft.cli.store.key_files.nested import NonString, json_in_parts, read_json, read_toml, write_json
+from hraft.cli.store.key_files.other_stores import etcd_in_parts
 from hraft.cli.store.key_files.table import read_csv, write_csv
 from hraft.kv.json_input import in_utf8
 
@@ -29,6 +30,7 @@ def _read_yaml(text: str, warn: Warn) -> Iterator[Entry]:
 
 READERS: Final = {"json": read_json, "env": read_env, "csv": read_csv, "toml": read_toml, "yaml": _read_yaml}
 WRITERS: Final = {"json": write_json, "env": write_env, "csv": write_csv}
+_PART_BYTES: Final = 64 * 1024
 #: Suffixes of formats that are not read, and what to do instead.
 _UNSUPPORTED: Final = {
     **dict.fromkeys(("xlsx", "xls", "ods"), "it is a spreadsheet; save it as CSV in UTF-8"),
@@ -97,12 +99,35 @@ def _format_of(name: str) -> str | None:
     return "env" if "env" in parts else None  # .env.local
 
 
+def file_in_parts(pairs: dict[bytes, bytes], kind: str, warn: Warn) -> Iterator[bytes]:
+    """Return the parts of a file with the keys. JSON is made while it is written, and takes any key. Raises ValueError."""
+    if kind != "json":
+        return iter([file_of(pairs, kind, warn)])
+    try:
+        parts = json_in_parts({key.decode(): value for key, value in pairs.items()})
+    except UnicodeDecodeError as error:
+        warn(f"the key {error.object!r:.80} is not text, so the file is in base64, like the output of `etcdctl get -w json`")
+        parts = etcd_in_parts(pairs)
+    return _joined(parts)
+
+
+def _joined(texts: Iterable[str]) -> Iterator[bytes]:
+    """Yield small texts together, so that they take few writes."""
+    part = bytearray()
+    for text in texts:
+        part += text.encode()
+        if len(part) >= _PART_BYTES:
+            yield bytes(part)
+            part.clear()
+    yield bytes(part)
+
+
 def file_of(pairs: dict[bytes, bytes], kind: str, warn: Warn) -> bytes:
     """Return a file with the keys and their values. Raises ValueError."""
     try:
         named = {key.decode(): value for key, value in pairs.items()}
     except UnicodeDecodeError as error:
-        raise ValueError(f"the key {error.object!r:.80} is not text; use `hraft backup`") from error
+        raise ValueError(f"the key {error.object!r:.80} is not text; use --format json") from error
     if kind != "json" and "" in named:
         # Consul creates such a key, without a value, for each folder.
         if named.pop(""):

@@ -128,11 +128,18 @@ def finite(value: Any, warn: Callable[[], None]) -> Any:
 
 def write_json(pairs: dict[str, bytes]) -> str:
     """Return an object with one line for each key. Values that are not text are in base64."""
+    return "".join(json_in_parts(pairs))
 
-    def written(value: bytes) -> Any:
+
+def json_in_parts(pairs: dict[str, bytes]) -> Iterator[str]:
+    """Yield the text of `write_json`, with one part for each key."""
+    encode = json.JSONEncoder(ensure_ascii=RECODES_OUTPUT).encode
+    separator = "{"
+    for key, value in pairs.items():
         try:
-            return value.decode()
+            written = encode(value.decode())
         except UnicodeDecodeError:
-            return {"base64": b64encode(value).decode()}
-
-    return json.dumps({key: written(value) for key, value in pairs.items()}, indent=2, ensure_ascii=RECODES_OUTPUT) + "\n"
+            written = f'{{\n    "base64": "{b64encode(value).decode()}"\n  }}'
+        yield f"{separator}\n  {encode(key)}: {written}"
+        separator = ","
+    yield "\n}\n" if pairs else "{}\n"

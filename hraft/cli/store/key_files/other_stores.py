@@ -61,6 +61,16 @@ def is_of_etcd(found: dict[str, Any]) -> bool:
     return isinstance(found.get("header"), dict) and {"cluster_id", "revision"} <= found["header"].keys()
 
 
+def etcd_in_parts(pairs: dict[bytes, bytes]) -> Iterator[str]:
+    """Yield JSON for `read_etcd`, which can hold any key, with one part for each."""
+    yield f'{{"header": {{"cluster_id": 0, "revision": 0}}, "count": {len(pairs)}, "kvs": ['
+    separator = ""
+    for key, value in pairs.items():
+        yield f"{separator}\n  {msgspec.json.encode({'key': key, 'value': value}).decode()}"
+        separator = ","
+    yield "\n]}\n"
+
+
 def read_etcd(text: str, warn: Warn) -> Iterator[Entry]:
     """Read the keys of a response, except for those that expire. Raises ValueError."""
     try:
