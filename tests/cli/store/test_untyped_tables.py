@@ -63,7 +63,7 @@ def test_the_hint_undoes_the_import(node):
 
 def test_only_prune_deletes_entries_that_the_file_lacks(node):
     node.set({"p/options": '{"password": "SECRET", "debug": true, "tls": {"version": 1.10}}'})
-    assert "SECRET" not in node.imports(FILE, *WITH_MODEL, "--dry-run")[1]
+    assert "SECRET" not in node.imports(FILE, *WITH_MODEL, "--dry-run", is_json=True)[1]
     assert "'p/options' keeps entries" in node.imports(FILE, *WITH_MODEL)[0].stderr
     assert {"p/options": '{"debug":false,"tls":{"verify":null,"version":1.10},"password":"SECRET"}'} == node.values("p/")
     node.imports(FILE, *WITH_MODEL, "--prune")
