@@ -21,7 +21,7 @@ from hraft.cli.store.model_variables import Variables, settings_in
 from hraft.cli.store.untyped_tables import Table
 from hraft.client.errors import InvalidSettings
 from hraft.client.mirrors.settings import SettingsReader
-from hraft.client.mirrors.settings.reader import Findings
+from hraft.client.mirrors.settings.reader import USE_INIT_SETTINGS, Findings
 from hraft.client.mirrors.settings.sources import Role, ignores_arguments, library_version, only_sources
 from hraft.errors import printable
 
@@ -111,7 +111,7 @@ class ModelCheck:
             with _running_program(is_trial=True):
                 is_ignoring = ignores_arguments(each)
             if is_ignoring:
-                warn(f"{each.__name__} ignores all keys; let its settings_customise_sources return init_settings, too")
+                warn(f"{each.__name__} ignores all keys; {USE_INIT_SETTINGS}")
 
     def read_variables(self, data: bytes, warn: Warn) -> list[Entry]:
         """Return the keys for the lines of an .env file, without the prefix. Raises ValueError."""

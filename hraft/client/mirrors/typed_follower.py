@@ -15,6 +15,7 @@ from hraft.client.mirrors.cache import Pairs, Position, State
 from hraft.client.mirrors.change_queue import merged
 from hraft.client.mirrors.follower import NOT_BEGUN, Follower, OnChange, difference
 from hraft.client.mirrors.settings import SettingsReader
+from hraft.client.mirrors.settings.reader import WARNINGS_COUNT
 from hraft.client.results import Event
 from hraft.client.routing.clusters import has_same_ids
 
@@ -22,8 +23,6 @@ if TYPE_CHECKING:
     from typing_extensions import Self
 
 T = TypeVar("T")
-#: The most warnings about ignored keys after one change.
-_WARNINGS_COUNT = 20
 #: After a conversion, changes are collected for this share of its duration. So those that arrived during it are converted once.
 _REST_SHARE = 0.25
 #: If the last of several revisions is invalid, at most so many of the others are tried.
@@ -192,7 +191,7 @@ class TypedFollower(Follower, Generic[T]):
         try:
             if needs_timer:
                 self._start_timer()
-            for warning in warnings[:_WARNINGS_COUNT]:
+            for warning in warnings[:WARNINGS_COUNT]:
                 self.scope.log.write("warning", "the mirror of %r %s", self.display_prefix, warning)
             if reason and reason != logged:
                 kept = "has no value" if self.good is None else "keeps its last good value"

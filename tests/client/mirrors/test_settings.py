@@ -215,12 +215,12 @@ class Late(pydantic.BaseModel):
 
 
 def test_more_of_pydantic():
-    """Later classes, several names, strict models, JSON and root models. What cannot be filled is refused at once."""
+    """Later classes, several names, strict models, JSON and root models."""
     value = read(Early, {"main_db/host": "prod", "level": "low", "sizes": "[1]", "flags/a": "on"})
     assert ("prod", [1], {"a": True}) == (value.main_db.host, value.sizes, value.flags.root)
     assert {"a": True} == read(pydantic.RootModel[dict[str, bool]], {"a": "on", "": ""}).root
-    with pytest.raises(TypeError, match="AliasPath"):
-        read(a_pydantic_model(host=(str, pydantic.Field(validation_alias=pydantic.AliasPath("db", "host")))), {})
+    model = a_pydantic_model(host=(str, pydantic.Field(validation_alias=pydantic.AliasPath("db", "host"))))
+    assert "5" == read(model, {"db/host": "5"}).host
 
 
 def test_more_annotations():

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import cache
+from itertools import islice
 from typing import Any, Literal, NamedTuple, get_args, get_origin, get_type_hints
 
 from hraft.client.mirrors.settings.models import (
@@ -12,21 +13,32 @@ from hraft.client.mirrors.settings.models import (
     Field,
     OwnDocument,
     arguments_of,
+    class_of,
+    computed_names,
     fields_of,
+    forbids_unknown_fields,
     has_fields,
     is_class,
     is_model,
     is_pydantic,
     is_settings,
     item_annotation,
+    may_rename,
     needs_own_document,
+    options_of,
     pydantic_config,
     tag_of,
 )
+from hraft.client.mirrors.settings.offers import Offer
+from hraft.client.mirrors.settings.reasons import attempt
 from hraft.client.mirrors.settings.sources import collected
 from hraft.client.mirrors.settings.spellings import Fraction, Spelling, choices_of, decoded
 
 Values = Mapping[str, bytes]
+
+_IS_COMPUTED = "ignores {}, because its field has init=False in a dataclass"
+_IS_OPTION = "ignores {}, because that name is an option of BaseSettings"
+_AFTER_DEFAULT = "passes {} to the model, where the default instance may take precedence over it"
 
 
 class Knowledge:
@@ -35,6 +47,7 @@ class Knowledge:
     def __init__(self) -> None:
         # By identity, because `int | str` equals `str | int`, and some annotations cannot be hashed.
         self._spellings: dict[int, tuple[Any, Spelling]] = {}
+        self._names: dict[int, tuple[Any, tuple[frozenset[str], tuple[str, ...]]]] = {}
         self._defaults: dict[int, tuple[Field, object]] = {}
         self._arguments: dict[tuple[int, type], tuple[object, dict[str, object]]] = {}
 
@@ -42,6 +55,14 @@ class Knowledge:
         if id(annotation) not in self._spellings:
             self._spellings[id(annotation)] = annotation, Spelling(annotation)
         return self._spellings[id(annotation)][1]
+
+    def names(self, model: Any) -> tuple[frozenset[str], tuple[str, ...]]:
+        """Return the declared names of a model, and the folders of those that take a table."""
+        if id(model) not in self._names:
+            spellings = {name: self.spelling(field.annotation) for field in fields_of(model) for name in field.names}
+            folders = tuple(f"{name}/" for name, each in spellings.items() if each.containers or each.is_any)
+            self._names[id(model)] = model, (frozenset((*spellings, *(tag_of(model) or ())[:1])), folders)
+        return self._names[id(model)][1]
 
     def default(self, field: Field) -> object:
         """Return the default of a field, or MISSING if it has none, or one that sets nothing."""
@@ -65,31 +86,54 @@ class _Place(NamedTuple):
     #: Its key, or the key whose JSON contains it.
     key: str
     is_in_pydantic: bool = False
+    #: Whether a model above has code that may read other names than those of the fields.
+    may_rename: bool = False
     #: The default of the field, and what the environment and the other sources of a `BaseSettings` say about it.
     default: Callable[[], object] = lambda: MISSING
     environment: Callable[[], list[Any]] = list
 
 
+class Member(NamedTuple):
+    """The model of a union that the keys fit best, with its document and the keys of the offers in that."""
+
+    model: Any
+    table: dict[str, object]
+    key: str
+    offers: list[str]
+    #: Whether another model of the union may read the offers.
+    has_rival: bool
+
+
 class Document:
     """The document of a model, and what was noticed on the way. Names of keys are without the prefix of the mirror.
 
-    pydantic gets durations and times as text unless their key is in `respelled`, because a validator may want to read them.
+    Unless their key is in `second_tries`, a validator gets durations, times and extra values as text, and a required model
+    without keys is missing. `refused` has the offers that are left out, each with its remark.
     """
 
-    def __init__(self, knowledge: Knowledge, respelled: Collection[str] = ()) -> None:
+    def __init__(self, knowledge: Knowledge, second_tries: Collection[str], refused: Mapping[str, str]) -> None:
         self._knowledge = knowledge
-        self._respelled = respelled
+        self._second_tries, self._refused = second_tries, refused
         #: The results of `_tried`. Trials share them, or each level of nested unions would multiply the work.
         self._choices: dict[tuple[int, str, type, str], tuple[Any, set[str]]] = {}
         self.content: object = None
+        #: The keys that a declared field takes. The others are offered, by the key of their name in the model.
         self.used: set[str] = set()
-        #: The names of the fields in each folder that a model was read from, and the folders of mappings.
-        self.fields: dict[str, list[str]] = {}
+        self._used_as_extra: set[str] = set()
+        self.offers: dict[str, Offer] = {}
+        #: The names in the JSON of a key that are no declared field.
+        self.offers_in_json: list[Offer] = []
+        #: The members of unions that have offers, inner ones first.
+        self.members: list[Member] = []
+        #: Sentences about keys that may be lost, with {} for the key.
+        self.remarks: dict[str, str] = {}
+        #: The model that was read from each folder, and the folders of mappings.
+        self.models: dict[str, Any] = {}
         self.mappings: set[str] = set()
-        #: Names in the JSON of a key that are no field, each with that key and the names of the fields there.
-        self.unknown_in_json: list[tuple[str, str, list[str]]] = []
-        #: Keys that `respelled` would change.
+        #: What `second_tries` would change: texts, required models with the folders that they are in, and extra values.
         self.respellable: set[str] = set()
+        self.left_missing: dict[str, str] = {}
+        self.extras: set[str] = set()
         #: Keys that were read as text although they look like another allowed type, and the other way round.
         self.kept_as_text: set[str] = set()
         self.not_kept_as_text: set[str] = set()
@@ -107,7 +151,7 @@ class Document:
         # Consul has an empty key for each folder.
         values = {name: value for name, value in values.items() if value or (name and not name.endswith("/"))}
         container = next(iter(self._knowledge.spelling(model).containers), model)
-        self.content = self._below(container, "", values, _Place("", is_pydantic(model)))
+        self.content = self._below(container, "", values, _Place("", is_pydantic(model), may_rename(model)))
         return self
 
     # --- keys ------------------------------------------------------------------------------------
@@ -126,12 +170,17 @@ class Document:
             place = place._replace(default=lambda: MISSING)
         folder, given = f"{place.key}/", found if isinstance(found, dict) else {}
         container = containers[0] if len(containers) == 1 else self._choose(containers, folder, below, place, given)
+        offers_count = len(self.offers)
         document = self._below(container, folder, below, place, given)
         if len(containers) > 1 and is_pydantic(container) and isinstance(default := place.default(), container):
             # pydantic chooses among the models again, and needs the tag for that.
             for field in fields_of(container):
                 if get_origin(field.annotation) is Literal and document.keys().isdisjoint(field.names):
                     document[field.names[0]] = getattr(default, field.attribute)
+        if len(containers) > 1 and is_pydantic(container) and len(self.offers) > offers_count:
+            offers = list(islice(reversed(self.offers), len(self.offers) - offers_count))
+            has_rival = place.may_rename or any(map(may_rename, containers))
+            self.members.append(Member(container, document, place.key, offers, has_rival))
         return document
 
     def _note(self, spelling: Spelling, key: str, own: bytes, found: object) -> None:
@@ -161,19 +210,28 @@ class Document:
     def _tried(
         self, containers: list[Any], folder: str, values: Values, place: _Place, given: Mapping[str, object]
     ) -> tuple[Any, set[str]]:
-        """Return the container that takes the most keys, and those keys if another one reads them differently."""
+        """Return the container that has a place for the most keys, and those keys if another one reads them differently."""
         default = place.default()
         trials = []
         for container in sorted(containers, key=lambda kind: kind is not type(default)):
-            trial = Document(self._knowledge, self._respelled)
+            trial = Document(self._knowledge, self._second_tries, self._refused)
             trial._choices = self._choices
             trial.content = trial._below(container, folder, values, place._replace(default=lambda: MISSING), given)
             trials.append((container, trial))
-        chosen, best = max(trials, key=lambda each: len(each[1].used))
-        reading = best._reading()
-        is_undecided = any(trial.used == best.used and trial._reading() != reading for _, trial in trials)
+        chosen, best = max(trials, key=lambda each: (len(each[1].used - each[1]._used_as_extra), len(each[1].used)))
+        declared, reading = best.used - best._used_as_extra, best._reading()
+        tied = [(container, trial) for container, trial in trials if trial.used - trial._used_as_extra == declared]
+        is_undecided = any(trial._reading() != reading for _, trial in tied)
+        if is_undecided:  # A model that refuses the values must not decide how they are read.
+            tied.sort(key=lambda each: each[1] is not best)
+            chosen = next((container for container, trial in tied if not trial._is_refused_by(container)), chosen)
         # If pydantic cannot read a duration as it is spelled, it takes another model in place of reporting that.
         return chosen, best.used if is_undecided else best.respellable
+
+    def _is_refused_by(self, model: Any) -> bool:
+        if not is_pydantic(model) or self.respellable or self.left_missing:
+            return False
+        return not all(each.is_extra for each in attempt(model, self.content)[1])
 
     def _reading(self) -> object:
         """Return what the keys mean. Equal content is not enough: a Decimal, too, is passed on as text."""
@@ -206,29 +264,33 @@ class Document:
         """Add the entries of a mapping. A slash leads into an entry if that can be a model or mapping, or else is in its name."""
         self.mappings.add(folder)
         groups: dict[str, dict[str, bytes]] = {}
+        models = cache(lambda: _entries_with_model(spelling, values))
         for key, value in values.items():
             name, slash, rest = key.partition("/") if spelling.containers else (key, "", "")
-            if slash and value == b"null" and _is_null_entry(spelling, name, values):
+            if slash and value == b"null" and _takes_null_for_model(spelling) and name not in models():
                 name, slash = key, ""
             if name or not slash:
                 groups.setdefault(name, {}).update({rest: value} if slash else {})
             if "/" in key and (spelling.is_any or (spelling.containers and len(spelling.kinds) > len(spelling.containers))):
                 self.undecided.add(folder + key)
         for name, below in groups.items():
-            item = self._value(spelling, _Place(folder + name, place.is_in_pydantic), values.get(name), below)
+            item = self._value(spelling, _Place(folder + name, place.is_in_pydantic, place.may_rename), values.get(name), below)
             if item is not MISSING:
                 document[name] = item
 
     def _model(self, model: Any, folder: str, values: Values, place: _Place, document: dict[str, object]) -> dict[str, object]:
         is_in_pydantic = place.is_in_pydantic or is_pydantic(model)
-        names = self.fields[folder] = [name for field in fields_of(model) for name in field.names]
+        place = place._replace(may_rename=True) if may_rename(model) else place
+        self.models[folder] = model
         if (tag := tag_of(model)) is not None and tag[0] not in document:
             document[tag[0]] = Spelling(Literal[tag[1]]).read(values[tag[0]]) if tag[0] in values else tag[1]
             self.used.add(folder + tag[0])
         default = place.default()
-        arguments = self._knowledge.arguments(default, model) if is_model(model) and isinstance(default, model) else {}
+        arguments = self._knowledge.arguments(default, model) if is_model(model) and isinstance(default, class_of(model)) else {}
         fields: Sequence[Field] = fields_of(model)
         of_sources: Callable[[], dict[str, Any]] = dict
+        offered = self._offer(model, folder, values, place, document)
+        may_be_renamed = bool(offered) and (place.may_rename or is_settings(model))
         if is_settings(model):
             # Plain values come first, because a source may depend on them, for example to choose its file.
             fields = sorted(fields, key=lambda field: bool(self._knowledge.spelling(field.annotation).containers))
@@ -245,7 +307,7 @@ class Document:
                 sources = (each for each in (*place.environment(), of_sources()) if isinstance(each, Mapping))
                 return [source[name] for source in sources for name in field.names if name in source]
 
-            inner = _Place(folder + first, is_in_pydantic, field_default, environment)
+            inner = _Place(folder + first, is_in_pydantic, place.may_rename, field_default, environment)
             for name in field.names:
                 start = f"{name}/"
                 may_nest = spelling.containers or spelling.is_any
@@ -263,15 +325,48 @@ class Document:
                 else:
                     document[first] = arguments[first]
                     self.from_defaults.append(inner.key)
+                    if may_be_renamed:
+                        self.remarks.update(dict.fromkeys(offered, _AFTER_DEFAULT))
             elif field.is_required and len(spelling.kinds) == 1 and is_model(spelling.kinds[0]):
                 if not all(isinstance(each, Mapping) for each in environment()):  # A source has the whole instance.
                     continue
+                if may_be_renamed and inner.key not in self._second_tries:
+                    self.left_missing[inner.key] = folder
+                    continue
                 document[first] = self._below(spelling.kinds[0], f"{inner.key}/", {}, inner)  # Its fields may have defaults.
-        if pydantic_config(model).get("extra") == "allow":
-            starts = tuple(f"{name}/" for name in names)
-            others = {key: value for key, value in values.items() if key not in names and not key.startswith(starts)}
-            self._entries(self._knowledge.spelling(Any), folder, others, place, document)
-        return OwnDocument(model, document) if not is_in_pydantic and needs_own_document(model) else document
+        for name in [name for name in document if folder + name in self.offers]:
+            document[name] = document.pop(name)  # Of two names that differ in case, a `BaseSettings` takes the first.
+        return document
+
+    def _offer(self, model: Any, folder: str, values: Values, place: _Place, document: dict[str, object]) -> list[str]:
+        """Add the keys of a folder that no declared field takes to its document, and return them."""
+        declared, starts = self._knowledge.names(model)
+        allows_extra = pydantic_config(model).get("extra") == "allow"
+        groups: dict[str, dict[str, bytes]] = {}
+        extra: dict[str, bytes] = {}
+        for key, value in values.items():
+            name = key.partition("/")[0]
+            if key in declared or key.startswith(starts) or (name in declared and (name in values or name in document)):
+                continue
+            if name in options_of(model):
+                self.remarks[folder + key] = _IS_OPTION
+            elif folder + name in self._refused:
+                self.remarks[folder + key] = self._refused[folder + name]
+            elif allows_extra and name not in declared and folder + name not in self._second_tries:
+                extra[key] = value
+                self._used_as_extra.add(folder + key)
+                if place.may_rename:
+                    self.extras.add(folder + name)
+            elif name in declared or not forbids_unknown_fields(model):
+                groups.setdefault(name, {})[key[len(name) :]] = value
+            if name in computed_names(model):
+                self.remarks[folder + key] = _IS_COMPUTED
+        for name, group in groups.items():
+            offer = self.offers[folder + name] = Offer(model, document, name, folder + name, group, name in declared)
+            offer.put()
+        if allows_extra:
+            self._entries(self._knowledge.spelling(Any), folder, extra, place, document)
+        return [folder + name + rest for name, group in groups.items() for rest in group] + [folder + key for key in extra]
 
     # --- within the value of one key -------------------------------------------------------------
 
@@ -281,7 +376,7 @@ class Document:
             if is_in_json and spelling.may_be_other(found, is_in_json):
                 self.kept_as_text.add(place.key)
             respelled = spelling.respelled(found)
-            if respelled is not found and place.is_in_pydantic and place.key not in self._respelled:
+            if respelled is not found and place.is_in_pydantic and place.key not in self._second_tries:
                 self.respellable.add(place.key)
                 return found
             return respelled
@@ -297,25 +392,26 @@ class Document:
             container = (
                 containers[0] if len(containers) == 1 else self._tagged(containers, lambda name, _: found.get(name, MISSING))
             )
-            document = self._adjusted_entries(container or dict, place, found)
-            is_own = container is not None and not place.is_in_pydantic and needs_own_document(container)
-            return OwnDocument(container, document) if is_own else document
+            return self._adjusted_entries(container or dict, place, found)
         return found
 
     def _adjusted_entries(self, container: Any, place: _Place, given: Mapping[str, object]) -> dict[str, object]:
+        is_own = not place.is_in_pydantic and needs_own_document(container)
+        document: dict[str, object] = OwnDocument(container) if is_own else {}
         if not given:
-            return {}
+            return document
         place = _Place(place.key, place.is_in_pydantic or is_pydantic(container))
         annotations, other = {}, Any
         if has_fields(container):
             annotations = {name: field.annotation for field in fields_of(container) for name in field.names}
             if pydantic_config(container).get("extra") != "allow":
-                known = [*annotations, *(tag_of(container) or ())[:1]]
-                self.unknown_in_json += [(name, place.key, list(annotations)) for name in given if name not in known]
+                unknown = (name for name in given if name not in self._knowledge.names(container)[0])
+                self.offers_in_json += [Offer(container, document, name, f"{place.key}/{name}", {}) for name in unknown]
         else:
             other = item_annotation(container)
-        spelling = self._knowledge.spelling
-        return {name: self._adjusted(spelling(annotations.get(name, other)), place, item) for name, item in given.items()}
+        for name, item in given.items():
+            document[name] = self._adjusted(self._knowledge.spelling(annotations.get(name, other)), place, item)
+        return document
 
 
 def _item_annotations(kind: Any, items_count: int) -> Sequence[Any]:
@@ -326,10 +422,12 @@ def _item_annotations(kind: Any, items_count: int) -> Sequence[Any]:
     return [arguments[0] if arguments else Any] * items_count
 
 
-def _is_null_entry(spelling: Spelling, name: str, values: Values) -> bool:
-    """Return whether a null below `name/` is an entry with a slash in its name, because there is no model at `name`."""
-    if spelling.read(b"null") is not None or not all(map(has_fields, spelling.containers)):
-        return False
+def _takes_null_for_model(spelling: Spelling) -> bool:
+    return spelling.read(b"null") is None and all(map(has_fields, spelling.containers))
+
+
+def _entries_with_model(spelling: Spelling, values: Values) -> set[str]:
+    """Return the entries of a mapping that have a model. A null below another name is an entry with a slash in its name."""
     fields = {each for model in spelling.containers for field in fields_of(model) for each in field.names}
-    below = {key.split("/")[1] for key in values if key.startswith(f"{name}/")}
-    return not name or (name not in values and fields.isdisjoint(below))
+    paths = (key.split("/") for key in values)
+    return {path[0] for path in paths if path[0] and (len(path) == 1 or path[1] in fields)}

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import dataclasses
+import inspect
 import re
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache
 from types import UnionType
-from typing import Annotated, Any, Final, NamedTuple, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Final, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -43,13 +44,19 @@ def is_settings(kind: Any) -> bool:
     return is_class(kind, getattr(sys.modules.get("pydantic_settings"), "BaseSettings", ()))
 
 
+def class_of(kind: Any) -> Any:
+    """Return the class of a generic model without its arguments: Box for Box[int]."""
+    return get_origin(kind) or kind
+
+
 def is_model(kind: Any) -> bool:
+    kind = class_of(kind)
     return is_class(kind, object) and (is_pydantic(kind) or dataclasses.is_dataclass(kind) or issubclass(kind, msgspec.Struct))
 
 
 def has_fields(kind: Any) -> bool:
     """Return whether this is a model or a TypedDict."""
-    return is_model(kind) or (is_class(kind, dict) and hasattr(kind, "__total__"))
+    return is_model(kind) or (is_class(class_of(kind), dict) and hasattr(class_of(kind), "__total__"))
 
 
 def is_container(kind: Any) -> bool:
@@ -64,7 +71,7 @@ def item_annotation(mapping: Any) -> Any:
 
 
 def pydantic_config(model: Any) -> Mapping[str, Any]:
-    return getattr(model, "model_config", None) or getattr(model, "__pydantic_config__", None) or {}
+    return getattr(model, "model_config", None) or getattr(class_of(model), "__pydantic_config__", None) or {}
 
 
 def alternatives(annotation: Any) -> list[Any]:
@@ -87,25 +94,55 @@ def alternatives(annotation: Any) -> list[Any]:
 
 @lru_cache(_MODELS_COUNT)
 def fields_of(model: Any) -> tuple[Field, ...]:
-    """Return the fields of a model or a TypedDict. Raises TypeError for one that no key can fill."""
-    if is_pydantic(model):
-        if not getattr(model, "__pydantic_complete__", True) and hasattr(model, "model_rebuild"):
-            model.model_rebuild()  # It names a class that is defined after it.
-        infos = getattr(model, "model_fields", None) or getattr(model, "__pydantic_fields__", {})
-        return tuple(_pydantic_field(model, name, info) for name, info in infos.items() if info.init is not False)
-    if issubclass(model, msgspec.Struct):
+    """Return the fields of a model or a TypedDict, as far as they are declared. The library may read other names, too."""
+    kind = class_of(model)
+    if issubclass(kind, msgspec.Struct):
         return tuple(
             _field(each, each.encode_name, each.type, each.required, msgspec.NODEFAULT) for each in msgspec.structs.fields(model)
         )
+    return tuple(
+        field._replace(annotation=_resolved(field.annotation, _type_arguments(model, field.attribute)))
+        for field in _declared_fields(kind)
+    )
+
+
+def _declared_fields(model: Any) -> Iterable[Field]:
+    if is_pydantic(model):
+        if not getattr(model, "__pydantic_complete__", True) and hasattr(model, "model_rebuild"):
+            model.model_rebuild()  # It names a class that is defined after it.
+        computed = computed_names(model)
+        return (_pydantic_field(model, name, info) for name, info in _infos(model).items() if name not in computed)
     annotations = get_type_hints(model, include_extras=True)
     if not dataclasses.is_dataclass(model):
-        return tuple(Field((name,), annotation, False, name) for name, annotation in annotations.items())
+        return (Field((name,), annotation, False, name) for name, annotation in annotations.items())
     none = dataclasses.MISSING
-    return tuple(
+    return (
         _field(each, each.name, annotations[each.name], each.default is each.default_factory is none, none)
         for each in dataclasses.fields(model)
         if each.init
     )
+
+
+def _infos(model: Any) -> Mapping[str, Any]:
+    return getattr(model, "model_fields", None) or getattr(class_of(model), "__pydantic_fields__", {})
+
+
+def _type_arguments(model: Any, attribute: str) -> dict[Any, Any]:
+    """Return what the type variables stand for in the class that declares an attribute."""
+    kind = class_of(model)
+    own = dict(zip(getattr(kind, "__parameters__", ()), get_args(model), strict=False))
+    if attribute not in inspect.get_annotations(kind):
+        for base in filter(is_model, vars(kind).get("__orig_bases__", kind.__bases__)):
+            if inherited := _type_arguments(base, attribute):
+                return {variable: _resolved(argument, own) for variable, argument in inherited.items()}
+    return own
+
+
+def _resolved(annotation: Any, arguments: Mapping[Any, Any]) -> Any:
+    if isinstance(annotation, TypeVar):
+        return arguments.get(annotation, annotation)
+    variables = getattr(annotation, "__parameters__", ()) if arguments and get_origin(annotation) else ()
+    return annotation[tuple(arguments.get(each, each) for each in variables)] if variables else annotation
 
 
 def _field(info: Any, name: str, annotation: Any, is_required: bool, none: object) -> Field:
@@ -116,20 +153,69 @@ def _field(info: Any, name: str, annotation: Any, is_required: bool, none: objec
 
 
 def _pydantic_field(model: Any, name: str, info: Any) -> Field:
-    aliases = getattr(info.validation_alias, "choices", [info.validation_alias or info.alias or name])
-    if not all(isinstance(alias, str) for alias in aliases):
-        raise TypeError(f"the field {name} has an AliasPath, which a mirror cannot fill; use a nested model")
+    choices = getattr(info.validation_alias, "choices", [info.validation_alias or info.alias or name])
+    paths = [getattr(each, "path", [each]) for each in choices]
+    aliases = [path[0] for path in paths if len(path) == 1]
     config = pydantic_config(model)
     by_name = [name] if config.get("validate_by_name", config.get("populate_by_name")) else []
     names = tuple(dict.fromkeys((*(aliases if config.get("validate_by_alias", True) else ()), *by_name))) or (name,)
     is_text = any(type(each).__name__ == "Json" for each in info.metadata)  # pydantic wants to parse it.
     default = MISSING if info.is_required() or info.default_factory else info.default
-    return Field(names, str if is_text else info.annotation, info.is_required(), name, default, info.default_factory)
+    is_required = info.is_required() and len(aliases) == len(paths)  # An AliasPath may provide the value.
+    return Field(names, str if is_text else info.annotation, is_required, name, default, info.default_factory)
+
+
+@lru_cache(_MODELS_COUNT)
+def computed_names(model: Any) -> frozenset[str]:
+    """Return the fields that are no arguments. `init=False` has this meaning only in a dataclass."""
+    if not dataclasses.is_dataclass(kind := class_of(model)):
+        return frozenset()
+    of_pydantic = (name for name, info in _infos(kind).items() if info.init is False)
+    return frozenset((*(each.name for each in dataclasses.fields(kind) if not each.init), *of_pydantic))
+
+
+@lru_cache(_MODELS_COUNT)
+def may_rename(model: Any) -> bool:
+    """Return whether the schema of a pydantic model has an `AliasPath`, or code of the program that gets unvalidated input."""
+    parts = [dict(model.__pydantic_core_schema__)] if is_pydantic(model) else []
+    for part in parts:
+        code = part["cls"].__init__ if part.get("custom_init") is True else None
+        if part.get("type") in ("function-before", "function-wrap", "function-plain"):
+            code = part["function"]["function"]
+        if code is not None and str(getattr(code, "__module__", "")).partition(".")[0] not in ("pydantic", "pydantic_settings"):
+            return True
+        alias = part.get("validation_alias")  # A name, a path, or a list of paths.
+        if isinstance(alias, list) and any(len(path) > 1 for path in (alias if isinstance(alias[0], list) else [alias])):
+            return True
+        parts += _inner_schemas(part)
+    return False
+
+
+def _inner_schemas(schema: Mapping[str, Any]) -> Iterator[Any]:
+    named = ("fields", "choices")  # Their dictionaries are no schemas, and have the names of the program.
+    for name, value in schema.items():
+        if name not in ("metadata", "serialization", "default", "config"):
+            inner = value.values() if name in named and isinstance(value, dict) else value if isinstance(value, list) else [value]
+            yield from (each for each in inner if type(each) is dict)
+
+
+@lru_cache(_MODELS_COUNT)
+def options_of(model: Any) -> frozenset[str]:
+    """Return the arguments of a `BaseSettings` that are no values. With `_env_file`, a key could make a program read any file."""
+    if not is_settings(model):
+        return frozenset()
+    names = inspect.signature(sys.modules["pydantic_settings"].BaseSettings.__init__).parameters
+    return frozenset(name for name in names if name.startswith("_"))
+
+
+def forbids_unknown_fields(model: Any) -> bool:
+    """Return whether msgspec would refuse each other name. Its errors tell only the first one."""
+    return bool(getattr(getattr(class_of(model), "__struct_config__", None), "forbid_unknown_fields", False))
 
 
 def tag_of(model: Any) -> tuple[str, object] | None:
     """Return the name and the value of the tag of a Struct."""
-    config = getattr(model, "__struct_config__", None)
+    config = getattr(class_of(model), "__struct_config__", None)
     return None if config is None or config.tag is None else (config.tag_field, config.tag)
 
 
@@ -139,8 +225,8 @@ def tag_of(model: Any) -> tuple[str, object] | None:
 class OwnDocument(dict[str, object]):
     """The document of a model that msgspec cannot create rightly. `convert` converts its fields, and calls its class."""
 
-    def __init__(self, model: Any, document: Mapping[str, object]) -> None:
-        super().__init__(document)
+    def __init__(self, model: Any) -> None:
+        super().__init__()
         self.model = model
 
 
@@ -149,8 +235,7 @@ def needs_own_document(model: Any) -> bool:
     """Return whether a dataclass or Struct has computed fields, which msgspec demands, or constraints that it ignores."""
     if is_pydantic(model) or not is_model(model):
         return False
-    is_computed = dataclasses.is_dataclass(model) and not all(each.init for each in dataclasses.fields(model))
-    return is_computed or any(_has_foreign_constraint(field.annotation) for field in fields_of(model))
+    return bool(computed_names(model)) or any(_has_foreign_constraint(field.annotation) for field in fields_of(model))
 
 
 def _has_foreign_constraint(annotation: Any) -> bool:
@@ -184,7 +269,7 @@ def check_supported(model: Any) -> None:
     """Raise TypeError unless this is a model that keys can fill."""
     if any(base.__module__.startswith("pydantic.v1") for base in getattr(model, "__mro__", ())):
         raise TypeError(f"{model.__name__} is a model of pydantic 1, which is not supported; derive it from pydantic.BaseModel")
-    if not is_model(model):
+    if not is_model(model) or get_origin(model):
         raise TypeError(f"a model must be a dataclass, a msgspec.Struct or a pydantic model, and not {model!r:.80}")
     fields_of(model)
     if not is_pydantic(model):
@@ -205,9 +290,16 @@ def _construct(kind: Any, given: Any) -> object:
 
 def _validated(model: Any, document: object) -> Any:
     """Convert with pydantic. Values are text, so even a strict model has to convert them."""
+    document = _copied(document)  # Validators change their argument, and a document may be converted again.
     if is_settings(model) and not model.__pydantic_custom_init__ and isinstance(document, dict):
         return model(**document)  # In pydantic-settings 2.6.0, validation alone asks no source.
     return model.__pydantic_validator__.validate_python(document, strict=False)
+
+
+def _copied(document: Any) -> Any:
+    if type(document) is dict:
+        return {name: _copied(item) if type(item) in (dict, list) else item for name, item in document.items()}
+    return [_copied(item) for item in document] if type(document) is list else document
 
 
 # --- defaults ---------------------------------------------------------------------------------------
@@ -229,9 +321,10 @@ def arguments_of(instance: Any, model: Any) -> dict[str, object]:
     fields = [field for field in fields_of(model) if passed is None or field.attribute in passed]
 
     def differing(given: list[Field]) -> list[Field]:
-        document = {field.names[0]: getattr(instance, field.attribute) for field in given}
+        document = {} if is_pydantic(model) else OwnDocument(model)
+        document.update({field.names[0]: getattr(instance, field.attribute) for field in given})
         try:
-            made = convert(model, document if is_pydantic(model) else OwnDocument(model, document))
+            made = convert(model, document)
             return [field for field in fields if not is_same(getattr(made, field.attribute), getattr(instance, field.attribute))]
         except Exception:
             return fields

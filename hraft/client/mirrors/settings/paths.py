@@ -3,12 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from copy import copy
 from typing import Any
 
-from hraft.client.mirrors.settings.models import MISSING, fields_of, is_model
+from hraft.client.mirrors.settings.models import MISSING, computed_names, fields_of, is_model, is_same
 
 Path = tuple[str, ...]
+
+
+def folders_of(key: str) -> list[str]:
+    """Return the folders that contain a key, each with its last slash, from the innermost one to the empty one."""
+    folders = []
+    end = len(key)
+    while (end := key.rfind("/", 0, end)) >= 0:
+        folders.append(key[: end + 1])
+    return [*folders, ""]
 
 
 def value_at(document: object, path: Path) -> object:
@@ -30,6 +40,27 @@ def field_at(instance: object, path: Path) -> object:
         else:
             break
     return instance
+
+
+def differing_paths(one: object, other: object, path: Path = ()) -> set[Path]:
+    """Return the places where two instances differ, or have other fields that were given. Extra values do not count."""
+    with suppress(Exception):  # The comparison of a program's class may fail.
+        if is_same(one, other) and getattr(one, "model_fields_set", None) == getattr(other, "model_fields_set", None):
+            return set()
+    parts, other_parts = _parts(one), _parts(other)
+    if type(one) is not type(other) or parts is None or other_parts is None:
+        return {path}
+    names = parts.keys() | other_parts.keys()
+    return {place for name in names for place in differing_paths(parts.get(name), other_parts.get(name), (*path, str(name)))}
+
+
+def _parts(value: Any) -> Mapping[Any, object] | None:
+    kind: Any = type(value)
+    if is_model(kind):
+        names = {*(field.attribute for field in fields_of(kind)), *computed_names(kind)}
+        given = names.intersection(getattr(value, "model_fields_set", ()))
+        return {name: getattr(value, name, None) for name in (*names, "__pydantic_private__")} | {"given fields": given}
+    return dict(enumerate(value)) if isinstance(value, list | tuple) else value if isinstance(value, Mapping) else None
 
 
 def replaced(document: object, path: Path, value: object) -> object:

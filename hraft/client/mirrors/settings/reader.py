@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from difflib import get_close_matches
+from functools import lru_cache
+from itertools import islice
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from hraft.client.drivers.forks import delaying_forks
 from hraft.client.errors import InvalidSettings
+from hraft.client.mirrors.settings.conversion import Conversion
 from hraft.client.mirrors.settings.documents import Document, Knowledge, Values
 from hraft.client.mirrors.settings.models import (
     MISSING,
@@ -18,17 +21,21 @@ from hraft.client.mirrors.settings.models import (
     has_fields,
     is_same,
     item_annotation,
+    may_rename,
     pydantic_config,
 )
-from hraft.client.mirrors.settings.paths import Path, field_at, replaced, value_at
-from hraft.client.mirrors.settings.reasons import IS_MISSING, Mismatch, mismatches, without_values
+from hraft.client.mirrors.settings.paths import Path, field_at, folders_of, replaced, value_at
+from hraft.client.mirrors.settings.reasons import IS_MISSING, Mismatch, without_values
+from hraft.client.mirrors.settings.sources import ignores_arguments
 
 Model = TypeVar("Model")
 
 #: How similar the name of a key must be to that of a field for a warning of a mirror, and for a suggestion.
 _MISTAKE_RATIO, _SUGGESTION_RATIO = 0.8, 0.6
+USE_INIT_SETTINGS = "let its settings_customise_sources return init_settings, too"
 _IS_NULL = "its field does not allow None; write a string, or leave the key out"
-_IS_NEEDED = "it is missing, and a validator has changed the value that the default of its model was given; set this key, too"
+#: After one change, the most warnings about keys, and the most names that are compared with those of fields.
+WARNINGS_COUNT, _COMPARED_COUNT = 20, 200
 
 
 class Findings(NamedTuple):
@@ -54,6 +61,8 @@ class SettingsReader(Generic[Model]):
         self._prefix = prefix
         self._knowledge = Knowledge()
         self._ignored: set[str] = set()
+        self._remarks: dict[str, str] = {}
+        self._tried_models: set[Any] = set()
         self._has_warned_of_prefix = False
         #: Sentences for the log about keys that were ignored for the first time. The caller removes them.
         self.warnings: list[str] = []
@@ -61,31 +70,38 @@ class SettingsReader(Generic[Model]):
     def read(self, values: Values, changed: Collection[str]) -> Model | InvalidSettings:
         """Return the instance, or why there is none. `changed` are the names that are suspect if the reason names no field."""
         with delaying_forks():  # The checks of a model may import modules.
-            document, instance, wrong = self._convert(values)
-        ignored = set(self._unused(document, values))
-        self.warnings += filter(None, (self._warning(document, name) for name in sorted(ignored - self._ignored)))
-        self._ignored = ignored
-        return self._error(wrong[0], values, changed) if wrong else instance
+            conversion = Conversion(self.model, self._knowledge, values)
+            self._warn(conversion, values)
+            return self._error(conversion, conversion.wrong[0], values, changed) if conversion.wrong else conversion.instance
 
     def check(self, values: Values, strings: Collection[str] = (), non_strings: Collection[str] = ()) -> Findings:
         """Return all that is wrong with these keys. `strings` and `non_strings` say what they were in a file that has types."""
-        document, _, wrong = self._convert(values)
+        conversion = Conversion(self.model, self._knowledge, values)
+        document, wrong = conversion.document, conversion.wrong
         became_text = sorted(document.only_text.intersection(non_strings))
         wrong += [Mismatch((name,), _IS_NULL) for name in became_text if values[name] == b"null"]
         errors: dict[tuple[str, ...], InvalidSettings] = {}
         for mismatch in wrong:
-            error = self._error(mismatch, values, values)
+            error = self._error(None, mismatch, values, values)
             errors.setdefault(error.keys, error)
-        unknown = {name: self._nearest(document, name, _SUGGESTION_RATIO) for name in self._unused(document, values)}
-        for name, key, names in document.unknown_in_json:
-            nearest = _most_similar(name, names, _SUGGESTION_RATIO)
-            unknown[f"{key}/{name}"] = nearest and f"{key}/{nearest}"
+        read = conversion.read_among([*document.offers.values(), *document.offers_in_json])
+        read += (offer for offer in document.offers.values() if pydantic_config(offer.model).get("extra") == "allow")
+        ignored = self._unused(document, values).difference(*(offer.keys for offer in read))
+        unknown = {name: _nearest(document, name, _SUGGESTION_RATIO) for name in ignored}
+        read_places = {offer.key for offer in read}
+        for offer in document.offers_in_json:
+            if offer.key not in read_places:
+                nearest = _most_similar(offer.name, offer.model, _SUGGESTION_RATIO)
+                unknown[offer.key] = nearest and offer.key.removesuffix(offer.name) + nearest
+        if conversion.wrong and any(
+            map(may_rename, document.models.values())
+        ):  # Only an instance shows what a validator has read.
+            unknown = {name: nearest for name, nearest in unknown.items() if nearest is not None}
+        not_text = document.not_kept_as_text.union(*(offer.typed_keys() for offer in read))
         doubts = {
             **{name: "it is not a string in the file, but is read as text" for name in became_text if values[name] != b"null"},
             **dict.fromkeys(document.undecided, "the model allows several ways to read it; store its table as JSON in one key"),
-            **dict.fromkeys(
-                document.not_kept_as_text.intersection(strings), "it is a string in the file, but is not read as one"
-            ),
+            **dict.fromkeys(not_text.intersection(strings), "it is a string in the file, but is not read as one"),
             **dict.fromkeys(document.kept_as_text, "it is read as text, because its field allows text"),
         }
         return Findings(
@@ -99,7 +115,8 @@ class SettingsReader(Generic[Model]):
 
         The result includes the fields beside them that the keys leave as a default instance has them.
         """
-        document, instance, _ = self._convert(values)
+        conversion = Conversion(self.model, self._knowledge, values)
+        document, instance = conversion.document, conversion.instance
         folders = {path[:length] for path in expected for length in range(len(path))}
         beside = {path: MISSING for key in document.from_defaults if (path := tuple(key.split("/")))[:-1] in folders}
         wanted = {**beside, **expected}
@@ -119,8 +136,7 @@ class SettingsReader(Generic[Model]):
 
     def nearest_field(self, name: str) -> str | None:
         """Return the field of the model of which a name looks like a misspelling."""
-        model: Any = self.model
-        return _most_similar(name, [field.names[0] for field in fields_of(model)], _MISTAKE_RATIO)
+        return _most_similar(name, self.model, _MISTAKE_RATIO)
 
     def key_for_variable(self, variable: str) -> str:
         """Return the name of the key for a variable that no source of the model reads: db/host for DB__HOST."""
@@ -137,71 +153,96 @@ class SettingsReader(Generic[Model]):
             containers = self._knowledge.spelling(annotation).containers
         return "/".join(names)
 
-    def _convert(self, values: Values, respelled: Collection[str] = ()) -> tuple[Document, Any, list[Mismatch]]:
-        """Return the document, its instance, and what is wrong."""
-        document = Document(self._knowledge, respelled)
-        try:
-            document.read(self.model, values)
-        except Exception as error:  # From a factory of the program, or JSON that is nested too deeply.
-            document.used.update(values)
-            return document, None, mismatches(self.model, None, error)
-        needed = [Mismatch((key,), _IS_NEEDED) for key in document.needed]
-        try:
-            return document, convert(self.model, document.content), needed
-        except Exception as error:  # The checks of a model may raise anything.
-            wrong = mismatches(self.model, document.content, error)
-        again = document.respellable.intersection(name for each in wrong for name in _suspects(each, values, values))
-        if again:
-            return self._convert(values, {*respelled, *again})
-        return document, None, [*needed, *wrong]
-
-    def _error(self, mismatch: Mismatch, values: Values, changed: Collection[str]) -> InvalidSettings:
-        reason = mismatch.reason
+    def _error(
+        self, conversion: Conversion | None, mismatch: Mismatch, values: Values, changed: Collection[str]
+    ) -> InvalidSettings:
+        """With `conversion`, a wrong field without a key is blamed on the keys that the model reads under other names."""
+        reason, suspects = mismatch.reason, _suspects(mismatch, values, changed)
+        if conversion is not None and reason != IS_MISSING and suspects[0] not in values:
+            folders = folders_of(suspects[0])
+            offers = (offer for offer in conversion.document.offers.values() if offer.key.removesuffix(offer.name) in folders)
+            suspects = sorted(key for offer in conversion.read_among(offers) for key in offer.keys) or suspects
         if mismatch.may_show_values:
-            reason = without_values(reason, values, set(_suspects(mismatch, values, values)))
-        return InvalidSettings(tuple(self._prefix + name for name in _suspects(mismatch, values, changed)), reason)
+            reason = without_values(reason, values, {*suspects, *_suspects(mismatch, values, values)})
+        return InvalidSettings(tuple(self._prefix + name for name in suspects), reason)
 
     # --- ignored keys ----------------------------------------------------------------------------
 
     @staticmethod
-    def _unused(document: Document, values: Values) -> Iterable[str]:
-        """Return the keys that the model ignores, except for the empty keys that Consul has for folders."""
-        return (name for name in values.keys() - document.used if values[name] or (name and not name.endswith("/")))
+    def _unused(document: Document, values: Values) -> set[str]:
+        """Return the keys that no declared field takes, except for the empty keys that Consul has for folders."""
+        return {name for name in values.keys() - document.used if values[name] or (name and not name.endswith("/"))}
 
-    @staticmethod
-    def _nearest(document: Document, name: str, ratio: float) -> str | None:
-        """Return the key that may be meant by one that is ignored."""
-        folder = max((folder for folder in document.fields if name.startswith(folder)), key=len, default=None)
-        if folder is None:
-            return None
-        rest, names = name[len(folder) :], document.fields[folder]
-        first, slash, last = re.sub(r"__|\.", "/", rest).partition("/")
-        if (nearest := _most_similar(rest, names, ratio)) is not None and nearest != first:
-            return folder + nearest
-        nearest = _most_similar(first, names, ratio) if slash else None
-        meant = None if nearest is None else f"{folder}{nearest}/{last.lower() if rest.isupper() else last}"
-        return None if meant == name else meant
+    def _warn(self, conversion: Conversion, values: Values) -> None:
+        """Add the warnings that are new."""
+        document = conversion.document
+        for model in set(document.models.values()) - self._tried_models:
+            self._tried_models.add(model)
+            if ignores_arguments(model):
+                self.warnings.append(f"has no effect on {model.__name__}, which ignores all keys; {USE_INIT_SETTINGS}")
+        remarks = {name: remark for name, remark in document.remarks.items() if self._remarks.get(name) != remark}
+        self.warnings += [remarks[name].format(repr(self._prefix + name)) for name in sorted(remarks)[:WARNINGS_COUNT]]
+        self._remarks = document.remarks
+        ignored = self._unused(document, values)
+        mistakes = dict(islice(self._mistakes(document, sorted(ignored - self._ignored - remarks.keys())), WARNINGS_COUNT))
+        self._ignored = ignored
+        places = {place for name in mistakes for place in (name, *(folder[:-1] for folder in folders_of(name)))}
+        read = conversion.read_among(document.offers[place] for place in sorted(places) if place in document.offers)
+        read_keys = {key for offer in read for key in offer.keys}
+        self.warnings += [warning for name, warning in mistakes.items() if name not in read_keys]
 
-    def _warning(self, document: Document, name: str) -> str | None:
-        """Return a sentence about an ignored key if it looks like a mistake."""
-        if name.startswith("/") and self._prefix and not self._prefix.endswith("/"):
-            has_warned, self._has_warned_of_prefix = self._has_warned_of_prefix, True
-            return None if has_warned else f"ignores {self._prefix + name!r}; did you mean the prefix {self._prefix + '/'!r}?"
-        if (nearest := self._nearest(document, name, _MISTAKE_RATIO)) is not None:
-            return f"ignores {self._prefix + name!r}; did you mean {self._prefix + nearest!r}?"
-        for folder in document.mappings:
-            entry, _, rest = name.removeprefix(folder).partition("/")
-            if name.startswith(folder) and (not entry or "/" in rest):
-                return f"ignores {self._prefix + name!r}; if the name of an entry has a slash, import the file again"
-        return None
+    def _mistakes(self, document: Document, names: Iterable[str]) -> Iterator[tuple[str, str]]:
+        """Return the keys that look like mistakes, each with a sentence."""
+        compared: set[tuple[int, str]] = set()
+        contested = {f"{member.key}/" for member in document.members if member.has_rival}
+        for name in names:
+            key, folders = self._prefix + name, folders_of(name)
+            if name.startswith("/") and self._prefix and not self._prefix.endswith("/"):
+                if not self._has_warned_of_prefix:
+                    self._has_warned_of_prefix = True
+                    yield name, f"ignores {key!r}; did you mean the prefix {self._prefix + '/'!r}?"
+                continue
+            folder = next((each for each in folders if each in document.models or each in document.mappings), "")
+            model, rest = document.models.get(folder), name[len(folder) :]
+            if model is not None and len(compared) < _COMPARED_COUNT:
+                compared.add((id(model), rest))
+            if (id(model), rest) in compared and (nearest := _meant(rest, model, _MISTAKE_RATIO)) is not None:
+                yield name, f"ignores {key!r}; did you mean {self._prefix + folder + nearest!r}?"
+            elif model is None or ("/" in rest and _is_entry(document, folder)):
+                yield name, f"ignores {key!r}; if the name of an entry has a slash, import the file again"
+            elif not contested.isdisjoint(folders):
+                yield name, f"ignores {key!r} with the model of the union that it has chosen"
+
+
+def _is_entry(document: Document, folder: str) -> bool:
+    """Return whether a folder is an entry of a mapping, and not a field of a model."""
+    outer = folders_of(folder[:-1])[0]
+    return outer in document.mappings and outer not in document.models
+
+
+def _nearest(document: Document, name: str, ratio: float) -> str | None:
+    """Return the key that may be meant by one that is ignored."""
+    folder = next((folder for folder in folders_of(name) if folder in document.models), None)
+    meant = None if folder is None else _meant(name[len(folder) :], document.models[folder], ratio)
+    return meant and f"{folder}{meant}"
+
+
+@lru_cache(_COMPARED_COUNT)
+def _meant(name: str, model: Any, ratio: float) -> str | None:
+    first, slash, last = re.sub(r"__|\.", "/", name).partition("/")
+    if (nearest := _most_similar(name, model, ratio)) is not None and nearest != first:
+        return nearest
+    nearest = _most_similar(first, model, ratio) if slash else None
+    meant = None if nearest is None else f"{nearest}/{last.lower() if name.isupper() else last}"
+    return None if meant == name else meant
 
 
 def _plain(name: str) -> str:
     return name.lower().replace("-", "").replace("_", "")
 
 
-def _most_similar(name: str, names: list[str], ratio: float) -> str | None:
-    by_plain: Mapping[str, str] = {_plain(each): each for each in names}
+def _most_similar(name: str, model: Any, ratio: float) -> str | None:
+    by_plain: Mapping[str, str] = {_plain(each): each for field in fields_of(model) for each in reversed(field.names)}
     plain = _plain(name.strip())
     # Two letters in the wrong order leave little of a short name.
     swapped = (each for each in by_plain if len(each) > 3 and sorted(each) == sorted(plain))

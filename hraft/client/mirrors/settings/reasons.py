@@ -36,6 +36,7 @@ _EXPECTED = {
 }
 #: The errors of pydantic itself whose message can contain the value.
 _WITH_VALUE = ("value_error", "assertion_error", "union_tag_invalid", "get_attribute_error", "iteration_error", "mapping_type")
+_EXTRA = ("extra_forbidden", "unexpected_keyword_argument")
 #: Shorter values of other keys are no secrets, and a message may contain them by chance.
 _SECRET_CHARACTERS_COUNT = 4
 
@@ -46,6 +47,16 @@ class Mismatch(NamedTuple):
     path: tuple[str, ...]
     reason: str
     may_show_values: bool = False
+    #: The library says that the model has no such name.
+    is_extra: bool = False
+
+
+def attempt(model: Any, document: object, path: tuple[str, ...] = ()) -> tuple[Any, list[Mismatch]]:
+    """Return the instance for a document, or None with all that is wrong. `path` leads to the document."""
+    try:
+        return convert(model, document), []
+    except Exception as error:  # The checks of a model may raise anything.
+        return None, mismatches(model, document, error, path)
 
 
 def mismatches(annotation: Any, document: object, error: Exception, path: tuple[str, ...] = ()) -> list[Mismatch]:
@@ -90,6 +101,8 @@ def _of_pydantic(error: Mapping[str, Any], document: object, path: tuple[str, ..
             path, document = (str(part),), None
     if is_missing or error["type"] == "time_delta_parsing":
         return Mismatch(path, IS_MISSING if is_missing else _DURATION)
+    if error["type"] in _EXTRA:
+        return Mismatch(path, error["msg"], is_extra=True)
     own_types = get_args(sys.modules["pydantic_core"].core_schema.ErrorType)
     return Mismatch(path, error["msg"], error["type"] in _WITH_VALUE or error["type"] not in own_types)
 

@@ -1,0 +1,237 @@
+"""The model gets the keys for which hraft knows no field, and unknown keys still change nothing."""
+
+import dataclasses
+import sys
+import uuid
+from typing import Annotated, Generic, Literal, TypeVar
+
+import pydantic
+import pytest
+from pydantic import BaseModel, Field
+from pydantic_settings import BaseSettings, JsonConfigSettingsSource
+
+from hraft.client.mirrors.settings import SettingsReader
+
+T = TypeVar("T")
+
+
+def read(model, values):
+    """Return the value or the error, and the warnings."""
+    reader = SettingsReader(model, "web/")
+    return reader.read({name: text.encode() for name, text in values.items()}, list(values)), reader.warnings
+
+
+def unknown(model, values):
+    return list(SettingsReader(model, "web/").check({name: text.encode() for name, text in values.items()}).unknown)
+
+
+@pytest.mark.parametrize("field", [Field, dataclasses.field])
+def test_init_false_means_nothing_outside_a_dataclass(monkeypatch, field):
+    class Settings(BaseSettings):
+        api_key: str = field(init=False)
+
+    monkeypatch.setenv("API_KEY", "old")
+    assert "rotated" == read(Settings, {"api_key": "rotated"})[0].api_key
+    assert [] == unknown(Settings, {"api_key": "rotated"})
+
+
+@pytest.mark.parametrize("discriminator", ["kind", None])
+def test_a_tag_with_init_false_chooses_its_model(discriminator):
+    disk, s3 = (
+        pydantic.create_model(name, kind=(Literal[name], Field(name, init=False)), path=(str, "")) for name in ("disk", "s3")
+    )
+    model = pydantic.create_model("Model", store=(disk | s3, Field(discriminator=discriminator)))
+    assert s3(path="a") == read(model, {"store/kind": "s3", "store/path": "a"})[0].store
+
+
+@pytest.mark.parametrize("decorator", [dataclasses.dataclass, pydantic.dataclasses.dataclass])
+def test_the_key_of_a_computed_field_is_named(decorator):
+    @decorator
+    class Model:
+        url: str = dataclasses.field(default="computed", init=False)
+
+    value, warnings = read(Model, {"url": "a"})
+    assert "computed" == value.url
+    assert ["ignores 'web/url', because its field has init=False in a dataclass"] == warnings
+
+
+class Db(BaseModel):
+    host: str = "localhost"
+    port: int = 5432
+
+
+@pytest.fixture(params=["ignore", "forbid", "allow"])
+def renamed(request):
+    class Renamed(BaseModel, extra=request.param):
+        page_size: int = 20
+        version: str = ""
+        enabled: bool = True
+        db: Db
+        id: uuid.UUID = Field(default_factory=uuid.uuid4)
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def rename(cls, data):
+            for old, new in {"pagesize": "page_size", "release": "version", "database": "db"}.items():
+                if old in data:
+                    data.setdefault(new, data.pop(old))
+            if "disabled" in data:
+                data["enabled"] = not data.pop("disabled")
+            return data
+
+    return Renamed
+
+
+def test_a_validator_gets_the_old_name(renamed):
+    value, warnings = read(renamed, {"pagesize": "5", "disabled": "false", "database/port": "1", "colour": "red"})
+    assert (5, True, Db(port=1)) == (value.page_size, value.enabled, value.db)
+    assert [] == warnings
+
+
+@pytest.mark.parametrize("text", ["5", "1.10", "true", "null"])
+def test_an_old_name_of_a_string_keeps_its_text(renamed, text):
+    assert text == read(renamed, {"release": text})[0].version
+
+
+def test_extra_values_stay_text_beside_a_validator(renamed):
+    value, _ = read(renamed, {"size": "5", "tls/verify": "true"})
+    assert Db() == value.db
+    assert value.model_extra in (None, {"size": "5", "tls/verify": "true"})
+
+
+def test_a_wrong_value_under_an_old_name_is_an_error_of_that_key(renamed):
+    if renamed.model_config["extra"] != "allow":
+        assert ("web/pagesize",) == read(renamed, {"pagesize": "many", "colour": "red"})[0].keys
+    assert "valid integer" in read(renamed, {"database/port": "many"})[0].reason
+
+
+def test_a_check_tells_old_names_from_unknown_ones(renamed):
+    expected = [] if renamed.model_config["extra"] == "allow" else ["web/colour"]
+    assert expected == unknown(renamed, {"pagesize": "20", "database/host": "a", "colour": "red"})
+    outer = pydantic.create_model("Outer", items=(list[renamed], ...))
+    assert [] == unknown(outer, {"items": '[{"pagesize": 1, "db": {}}]'})
+    assert [] == unknown(renamed, {"database/host": "a", "enabled": "perhaps"})
+
+
+def test_a_default_instance_that_hides_an_old_name_is_named(renamed):
+    outer = pydantic.create_model("Outer", inner=(renamed, Field(default_factory=lambda: renamed(page_size=1, db=Db()))))
+    assert "'web/inner/pagesize'" in read(outer, {"inner/pagesize": "5"})[1][0]
+
+
+def test_a_constructor_that_fails_at_an_unknown_key_does_not_stop_the_program():
+    class Model(BaseModel):
+        port: int
+
+        def __init__(self, port):
+            super().__init__(port=port)
+
+    value, warnings = read(Model, {"port": "1", "lock": "a"})
+    assert 1 == value.port
+    assert ["ignores 'web/lock', because the model fails with its unknown keys"] == warnings
+    assert ("web/port",) == read(Model, {"port": "x", "lock": "a"})[0].keys
+
+
+@pytest.mark.parametrize("extra", ["ignore", "forbid", "allow"])
+def test_a_key_is_no_option_of_base_settings(tmp_path, extra):
+    class Settings(BaseSettings, extra=extra):
+        banner: str = ""
+
+    (tmp_path / "banner").write_text("secret")
+    value, warnings = read(Settings, {"_secrets_dir": str(tmp_path)})
+    assert "" == value.banner
+    assert ["ignores 'web/_secrets_dir', because that name is an option of BaseSettings"] == warnings
+
+
+def test_a_table_below_a_scalar_is_for_its_validator_or_ignored():
+    class Model(BaseModel):
+        url: Annotated[str, pydantic.BeforeValidator(lambda parts: "{host}:{port}".format(**parts))] = ""
+        db: Db = Db(port=6432)
+
+    value, warnings = read(Model, {"url/host": "a", "url/port": "1", "db/port/lock": "b"})
+    assert ("a:1", 6432) == (value.url, value.db.port)
+    assert ["ignores 'web/db/port/lock', because its field refuses this table"] == warnings
+
+
+def test_an_unknown_key_does_not_change_the_model_of_a_union():
+    strict = pydantic.create_model("Strict", __config__={"extra": "forbid"}, path=(str, ""))
+    assert strict(path="a") == read(pydantic.create_model("M", at=(strict | Db, ...)), {"at/path": "a", "at/new": "b"})[0].at
+
+
+def test_a_model_with_extra_values_does_not_win_each_union():
+    local = pydantic.create_model("Local", __config__={"extra": "allow"}, command=(str, ...))
+    remote = pydantic.create_model("Remote", url=(str, ...), headers=(dict[str, str], {}))
+    model = pydantic.create_model("Model", server=(local | remote, ...))
+    assert remote(url="u", headers={"a": "b"}) == read(model, {"server/url": "u", "server/headers/a": "b"})[0].server
+
+
+def test_a_model_that_refuses_a_value_does_not_decide_its_spelling():
+    named = pydantic.create_model("Named", port=(str, ""))
+    assert " http" == read(pydantic.create_model("M", at=(Db | named, ...)), {"at/port": " http"})[0].at.port
+
+
+@dataclasses.dataclass
+class Box(Generic[T]):
+    item: T
+
+
+@dataclasses.dataclass
+class Switches(Box[dict[str, bool]]):
+    label: Box[str] | None = None
+
+
+def test_generic_dataclasses():
+    assert Switches({"a": True}, Box(" 1")) == read(Switches, {"item/a": "on", "label/item": " 1"})[0]
+
+
+@pytest.mark.parametrize("key", ["/" * 1000, "a/" * 500 + "a", "\udcff", "", "self", "{}", "__class__"], ids=range(7))
+@pytest.mark.parametrize("base", [BaseModel, BaseSettings, None])
+@pytest.mark.parametrize("extra", ["ignore", "forbid"])
+def test_no_unknown_key_is_an_error(base, extra, key):
+    class Model(base or BaseModel, extra=extra):
+        port: int
+
+    model = Model if base else dataclasses.make_dataclass("Model", [("port", int)])
+    assert 1 == read(model, {"port": "1", key: "[" * 5000})[0].port
+
+
+def test_a_model_that_reads_no_keys_says_so_once(tmp_path):
+    class Settings(BaseSettings):
+        page_size: int = 20
+
+        @classmethod
+        def settings_customise_sources(cls, settings_cls, **_):
+            return (JsonConfigSettingsSource(settings_cls, tmp_path / "config.json"),)
+
+    reader = SettingsReader(pydantic.create_model("Outer", inner=(Settings, ...)), "web/")
+    for _ in range(2):
+        reader.read({"inner/page_size": b"50"}, [])
+    assert ["has no effect on Settings, which ignores all keys"] == [each.partition(";")[0] for each in reader.warnings]
+
+
+def calls_count(model, values):
+    """Count the calls of Python and C functions, and the steps of generators."""
+    counts = [0]
+
+    def count(*_):
+        counts[0] += 1
+
+    sys.setprofile(count)
+    try:
+        value, _ = read(model, values)
+    finally:
+        sys.setprofile(None)
+    assert isinstance(value, model)
+    return counts[0]
+
+
+@pytest.mark.parametrize("extra", ["ignore", "forbid"])
+@pytest.mark.parametrize("pattern", ["{0}/colour", "{0}/prot", "{0}/new{0}", "{0}/a/b", "{0}/port/a", "x{0}/y"])
+def test_unknown_keys_take_linear_work(extra, pattern):
+    tenant = pydantic.create_model("Tenant", __config__={"extra": extra}, host=(str, ""), port=(int, 1))
+    model = pydantic.create_model("Model", tenants=(dict[str, tenant | None], ...))
+
+    def work(count):
+        values = {f"tenants/{number}/host": "a" for number in range(count)}
+        return calls_count(model, values | {f"tenants/{pattern.format(number)}": "null" for number in range(count)})
+
+    assert work(400) < 11 * work(40)

@@ -1,0 +1,356 @@
+"""Hypothesis draws models with the options of their libraries. A key must change a mirror as it changes the library's result.
+
+The options come from the signatures of the libraries, so a new one fails `test_each_option_can_be_drawn` until it has values.
+The judge does not know which names a model reads. It tries each name that the model could have, and asks the library.
+"""
+
+import dataclasses
+import inspect
+import json
+import re
+import sys
+import warnings
+from copy import deepcopy
+from itertools import count
+from types import ModuleType, new_class
+from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
+from unittest import mock
+
+import msgspec
+import pydantic
+from hypothesis import reject
+from hypothesis import strategies as st
+from pydantic.alias_generators import to_camel, to_pascal
+from pydantic_settings import BaseSettings
+
+from hraft import InvalidSettings
+from hraft.cli.store.key_files.formats import read_keys
+from hraft.cli.store.key_files.nested import String
+from hraft.client.mirrors.settings import SettingsReader
+
+T = TypeVar("T")
+BOTH = (True, False)
+ATTRIBUTES = ("host", "page_size", "db")
+_numbers = count()
+_MODULE = sys.modules.setdefault("drawn_classes", ModuleType("drawn_classes"))
+
+
+def _parameters(function, *but):
+    return [name for name in inspect.signature(function).parameters if name not in but]
+
+
+#: The options of each library. Names, defaults and tags are drawn with the field, because the document depends on them.
+SIGNATURES = {
+    "Field": _parameters(pydantic.Field, "default", "default_factory", "discriminator", "extra"),
+    "ConfigDict": list(pydantic.ConfigDict.__annotations__),
+    "dataclasses.field": _parameters(dataclasses.field, "default", "default_factory"),
+    "msgspec.field": _parameters(msgspec.field, "default", "default_factory"),
+    "dataclass": _parameters(dataclasses.dataclass, "cls", "kw_only"),
+    "Struct": _parameters(msgspec.defstruct, "name", "fields", "bases", "module", "namespace", "tag", "tag_field", "kw_only"),
+}
+#: The values of each option. A function makes one from the name of the attribute.
+VALUES = {
+    **dict.fromkeys(("alias", "serialization_alias", "name"), (lambda name: f"{name}-alias", str.upper)),
+    "validation_alias": (
+        lambda name: f"{name}-alias",
+        lambda name: pydantic.AliasChoices(f"{name}-alias", name.upper()),
+        lambda name: pydantic.AliasPath("outer", name),
+        lambda name: pydantic.AliasChoices(f"{name}-alias", pydantic.AliasPath("outer", name)),
+    ),
+    "alias_generator": (lambda _: to_camel, lambda _: pydantic.AliasGenerator(validation_alias=to_pascal)),
+    "rename": ("upper", "camel", "pascal", "kebab"),
+    "alias_priority": (1, 2),
+    "extra": ("allow", "ignore", "forbid"),
+    "union_mode": ("smart", "left_to_right"),
+    "revalidate_instances": ("always", "never", "subclass-instances"),
+    **dict.fromkeys(("title", "description", "doc"), ("words",)),
+    **dict.fromkeys(("field_title_generator", "model_title_generator", "exclude_if"), (lambda _: lambda *_: "words",)),
+    **dict.fromkeys(("json_schema_extra", "metadata", "plugin_settings", "json_encoders"), ({},)),
+    **dict.fromkeys(("ignored_types", "protected_namespaces"), ((),)),
+    **dict.fromkeys(("gt", "ge", "min_length", "str_min_length"), (0,)),
+    **dict.fromkeys(("lt", "le", "max_length", "str_max_length", "max_digits", "decimal_places"), (99,)),
+    "multiple_of": (1,),
+    "pattern": (".*",),
+    "examples": ([],),
+    "schema_generator": (None,),
+    **dict.fromkeys(("ser_json_timedelta", "ser_json_temporal"), ("iso8601",)),
+    **dict.fromkeys(("ser_json_bytes", "val_json_bytes"), ("utf8", "base64")),
+    "val_temporal_unit": ("seconds", "milliseconds"),
+    "ser_json_inf_nan": ("null", "strings"),
+    "json_schema_mode_override": ("validation",),
+    "regex_engine": ("rust-regex", "python-re"),
+    **dict.fromkeys(
+        """exclude deprecated frozen validate_default repr init init_var kw_only strict coerce_numbers_to_str allow_inf_nan
+        fail_fast str_to_lower str_to_upper str_strip_whitespace populate_by_name use_enum_values validate_assignment
+        arbitrary_types_allowed from_attributes loc_by_alias validate_return hide_input_in_errors defer_build
+        json_schema_serialization_defaults_required validation_error_cause use_attribute_docstrings cache_strings
+        validate_by_alias validate_by_name serialize_by_alias url_preserve_empty_path polymorphic_serialization hash compare eq
+        order unsafe_hash match_args slots weakref_slot omit_defaults forbid_unknown_fields repr_omit_defaults array_like gc
+        weakref dict cache_hash""".split(),  # noqa: SIM905
+        BOTH,
+    ),
+}
+#: These are drawn more often, because they decide about names.
+_FREQUENT = ("init", "alias", "validation_alias", "extra", "alias_generator", "populate_by_name", "forbid_unknown_fields")
+
+
+class Kind(NamedTuple):
+    """An annotation, a factory of its default, and what a file may have for it. A model has `fields` and `members` instead."""
+
+    annotation: Any
+    factory: Any
+    values: tuple = ()
+    #: The kind of each attribute, for each model of a union.
+    members: tuple = ()
+    is_mapping: bool = False
+
+
+SCALARS = (
+    Kind(str, lambda: "default", ("rotated", " 5", "true")),
+    Kind(int, lambda: 1, (7,)),
+    Kind(bool, lambda: True, (False,)),
+    Kind(float | None, lambda: 1.0, (None, 2.5)),
+    Kind(list[str], list, (["a", "b"],)),
+    Kind(dict[str, int], dict, ({"a": 2},)),
+)
+
+
+def _options(draw, signature, attribute=""):
+    names = SIGNATURES[signature]
+    frequent = [name for name in names if name in _FREQUENT] or names
+    chosen = draw(st.lists(st.sampled_from(frequent) | st.sampled_from(names), max_size=3, unique=True))
+    values = {name: draw(st.sampled_from(VALUES[name])) for name in chosen}
+    return {name: value(attribute) if callable(value) else value for name, value in values.items()}
+
+
+def _renamed(data):
+    """What a program does after it has renamed its fields. It changes its argument, as most do."""
+    if isinstance(data, dict):
+        for name in ATTRIBUTES:
+            if f"old_{name}" in data:
+                data.setdefault(name, data.pop(f"old_{name}"))
+    return data
+
+
+def _init(self, **data):
+    pydantic.BaseModel.__init__(self, **_renamed(data))
+
+
+_FIELD_VALIDATORS = (
+    pydantic.BeforeValidator(_renamed),
+    pydantic.AfterValidator(lambda value: value),
+    pydantic.WrapValidator(lambda value, handler: handler(_renamed(value))),
+)
+_MODEL_VALIDATORS = (
+    lambda: {"before": pydantic.model_validator(mode="before")(classmethod(lambda _, data: _renamed(data)))},
+    lambda: {"wrap": pydantic.model_validator(mode="wrap")(classmethod(lambda _, data, handler: handler(_renamed(data))))},
+    lambda: {"after": pydantic.model_validator(mode="after")(lambda self: self)},
+)
+
+
+def _kind(draw, is_pydantic, depth):
+    forms = ["scalar", "scalar", "model", "model", "mapping", "optional", "union", *["root", "plain"] * is_pydantic]
+    form = draw(st.sampled_from(forms)) if depth else "scalar"
+    if form == "scalar":
+        return draw(st.sampled_from(SCALARS))
+    if form == "plain":  # The annotation says text, and the validator takes a table.
+        return Kind(Annotated[str, pydantic.PlainValidator(json.dumps)], lambda: "default", ({"a": {"b": 2}},))
+    if form == "union":
+        is_tagged = not is_pydantic or draw(st.booleans())
+        one, two = (_model(draw, is_pydantic, depth - 1, tag=tag if is_tagged else None) for tag in ("one", "two"))
+        union = one.annotation | two.annotation
+        if is_tagged and is_pydantic and draw(st.booleans()):
+            union = Annotated[union, pydantic.Field(discriminator="type")]
+        return Kind(union | None, lambda: None, members=one.members + two.members)
+    model = _model(draw, is_pydantic, depth - 1)
+    if form == "mapping":
+        return Kind(dict[str, model.annotation], dict, members=model.members, is_mapping=True)
+    if form == "root":
+        return Kind(pydantic.RootModel[dict[str, model.annotation]] | None, lambda: None, members=model.members, is_mapping=True)
+    return model._replace(annotation=model.annotation | None) if form == "optional" else model
+
+
+def _model(draw, is_pydantic, depth, tag=None, is_top=False):
+    forms = ["BaseModel", "BaseModel", "pydantic dataclass", *(["BaseSettings"] * 2 if is_top else ["dataclass"])]
+    form = draw(st.sampled_from(forms if is_pydantic else ["Struct"] if tag else ["Struct", "dataclass"]))
+    attributes = draw(st.lists(st.sampled_from(ATTRIBUTES), min_size=1, max_size=2, unique=True))
+    kinds = {name: _kind(draw, is_pydantic, depth) for name in attributes}
+    makers = {"Field": pydantic.Field, "dataclasses.field": dataclasses.field, "msgspec.field": msgspec.field}
+    signatures = ["msgspec.field"] if form == "Struct" else ["dataclasses.field", *["Field"] * 3 * is_pydantic]
+    fields = {}
+    for name, kind in kinds.items():
+        signature = draw(st.sampled_from(signatures))
+        options = _options(draw, signature, name)
+        if draw(st.integers(0, 4)) < 4:
+            options |= {"default": kind.factory()} if kind in SCALARS[:4] else {"default_factory": kind.factory}
+        annotation = kind.annotation
+        if is_pydantic and draw(st.integers(0, 3)) == 3:
+            annotation = Annotated[annotation, draw(st.sampled_from(_FIELD_VALIDATORS))]
+        fields[name] = annotation, makers[signature](**options)
+    if tag and is_pydantic:
+        fields["type"] = Literal[tag], pydantic.Field(init=draw(st.booleans()) or "dataclass" in form)
+    namespace = {}
+    if is_pydantic and draw(st.booleans()):
+        namespace |= draw(st.sampled_from([*_MODEL_VALIDATORS, *[lambda: {"__init__": _init}] * (form == "BaseModel")]))()
+    options = _options(draw, "ConfigDict" if is_pydantic else form)
+    shape = draw(st.sampled_from(["simple", "inherited", "inherited generic", *["generic"] * (not is_top)]))
+    argument = fields[attributes[0]][0]
+    if "generic" in shape:
+        fields[attributes[0]] = T, fields[attributes[0]][1]
+    model = _define(form, is_pydantic, (Generic[T],) * ("generic" in shape), fields, namespace, options, tag)
+    model = model[argument] if "generic" in shape else model
+    if "inherited" in shape:
+        model = _define(form, is_pydantic, (model,), {}, {}, options, tag)
+    return Kind(model, lambda: None, members=({**kinds, **({"type": tag} if tag else {})},))
+
+
+def _define(form, is_pydantic, bases, fields, namespace, options, tag):
+    namespace = namespace | {name: field for name, (_, field) in fields.items()}
+    namespace |= {"__annotations__": {name: each for name, (each, _) in fields.items()}, "__module__": _MODULE.__name__}
+    base = {"BaseModel": pydantic.BaseModel, "BaseSettings": BaseSettings, "Struct": msgspec.Struct}.get(form)
+    keywords = {**options, "kw_only": True, "tag": tag} if form == "Struct" else options if base else {}
+    bases = (base, *bases) if base and fields else bases
+    made = new_class(f"Model{next(_numbers)}", bases, keywords, lambda body: body.update(namespace))
+    if form == "pydantic dataclass":
+        return pydantic.dataclasses.dataclass(made, config=options, kw_only=True)
+    if form == "dataclass" and is_pydantic:
+        return pydantic.with_config(options)(dataclasses.dataclass(made, kw_only=True))
+    return dataclasses.dataclass(made, kw_only=True, **options) if form == "dataclass" else made
+
+
+@st.composite
+def models(draw):
+    """Return a model as a `Kind`, and whether it belongs to pydantic."""
+    is_pydantic = draw(st.integers(0, 3)) < 3
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")
+        try:
+            kind = _model(draw, is_pydantic, draw(st.integers(0, 2)), is_top=True)
+            if not is_pydantic:
+                msgspec.json.Decoder(kind.annotation)
+        except (TypeError, ValueError, RuntimeError):  # The library does not allow these options together.
+            reject()
+    return kind, is_pydantic
+
+
+# --- the judge --------------------------------------------------------------------------------------
+
+
+def _names(attribute):
+    spellings = (attribute, f"{attribute}-alias", attribute.upper(), to_camel(attribute), to_pascal(attribute))
+    return [
+        *((name,) for name in dict.fromkeys((*spellings, attribute.replace("_", "-"), f"old_{attribute}"))),
+        ("outer", attribute),
+    ]
+
+
+def _nested(path, value):
+    return {path[0]: _nested(path[1:], value)} if path else value
+
+
+def _merged(one, other):
+    if not (isinstance(one, dict) and isinstance(other, dict)):
+        return other
+    return one | {name: _merged(one.get(name), value) for name, value in other.items()}
+
+
+def _example(kind):
+    """Return a value with something for each field, under its attribute. The library may refuse it."""
+    if not kind.members:
+        return kind.factory() or kind.values[0]
+    if kind.is_mapping:
+        return {"first": _example(kind._replace(is_mapping=False))}
+    return {name: each if isinstance(each, str) else _example(each) for name, each in kind.members[0].items()}
+
+
+def _documents(kind, is_read):
+    """Return pairs of documents for a model that differ in one field, with the place of that field.
+
+    `is_read` tells whether the library's result depends on what is at a place, so that nothing is tried below the others.
+    """
+    for member in kind.members:
+        tag = {"type": member["type"]} if "type" in member else {}
+        full = _example(Kind(None, None, members=(member,)))
+        for attribute, inner in member.items():
+            if isinstance(inner, str):
+                continue
+            rest = {name: value for name, value in full.items() if name != attribute}
+            for base in [tag, rest] if rest != tag else [tag]:
+                for path in _names(attribute):
+                    for value in inner.values:
+                        yield base, _merged(base, _nested(path, value)), path
+                    start = (*path, "entry") if inner.is_mapping else path
+
+                    def placed(part, base=base, start=start):
+                        return _merged(base, _nested(start, part))
+
+                    if inner.members and is_read(base, placed("no table")):
+                        for before, after, place in _documents(inner, lambda a, b, placed=placed: is_read(placed(a), placed(b))):
+                            yield placed(before), placed(after), (*start, *place)
+
+
+def _shown(value):
+    """Return the types and contents of the fields. Extra values are left out, because keys without a field have no type."""
+    kind = type(value)
+    if isinstance(value, dict):
+        return {name: _shown(item) for name, item in value.items()}
+    if isinstance(value, pydantic.BaseModel):
+        names = list(kind.model_fields)
+    elif dataclasses.is_dataclass(value):
+        names = [field.name for field in dataclasses.fields(value)]
+    else:
+        names = getattr(value, "__struct_fields__", None)
+    return repr(value) if names is None else (kind, {name: _shown(getattr(value, name, None)) for name in names})
+
+
+def judge(kind, is_pydantic):
+    """Set each field in turn. Return how many keys changed the mirror rightly, and how many were named in a message."""
+    model, results = kind.annotation, {}
+
+    def of_library(document):
+        if (text := json.dumps(document)) not in results:
+            try:
+                if not is_pydantic:
+                    made = msgspec.convert(document, model, strict=False)
+                elif issubclass(model, pydantic.BaseModel):
+                    made = model(**deepcopy(document))
+                else:
+                    made = model.__pydantic_validator__.validate_python(deepcopy(document))
+                results[text] = _shown(made)
+            except Exception as error:
+                results[text] = str(error)
+        return results[text]
+
+    def of_mirror(document):
+        """Return the value, and the messages. Only the check of an import knows whether `true` was a string."""
+        keys = {key.decode(): value for key, value in read_keys(json.dumps(document).encode(), "a.json", None, id).items()}
+        reader = SettingsReader(model, "web/")
+        found = reader.read(keys, list(keys))
+        if isinstance(found, InvalidSettings):
+            return None, str(found)
+        if _shown(found) == of_library(document):
+            return _shown(found), ""
+        doubts = reader.check(keys, [key for key, value in keys.items() if isinstance(value, String)]).doubts
+        return _shown(found), " ".join([*reader.warnings, *(f"{key!r}: {doubt}" for key, doubt in doubts.items())])
+
+    same_count = named_count = 0
+    with mock.patch.dict("os.environ", {}, clear=True), warnings.catch_warnings():
+        warnings.simplefilter("ignore")
+        for before, after, place in _documents(kind, lambda one, other: of_library(one) != of_library(other)):
+            expected = of_library(after)
+            if isinstance(expected, str) or expected == of_library(before):
+                continue
+            found, message = of_mirror(after)
+            if found == expected:
+                same_count += 1
+                # A key that no model reads changes nothing, even for a model that forbids it.
+                more = _merged(after, _nested((*place[:-1], "unheard"), "of"))
+                other, message = of_mirror(more)
+                if other is None and "unheard" in message and not set(place[:-1]) <= set(re.split(r"[.\n]", of_library(more))):
+                    continue  # The library refuses it under another name of its table, so only an error can name it.
+                assert other in (expected, of_library(more)), f"an unknown key beside {after} gives {other or message}"
+            else:
+                named_count += 1
+                is_named = f"'web/{'/'.join(place)}" in message
+                assert is_named or of_mirror(before)[1], f"{after} gives\n{found or message}\nand not\n{expected}"
+    return same_count, named_count
