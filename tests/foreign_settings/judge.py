@@ -1,0 +1,189 @@
+"""Compares what a `SettingsReader` makes of keys with what the library of the model makes of their document."""
+
+import dataclasses
+import json
+import re
+from collections.abc import Mapping
+from typing import get_origin
+
+import msgspec
+import pydantic
+
+from hraft import InvalidSettings
+from hraft.cli.store.key_files.formats import read_keys
+from hraft.cli.store.key_files.nested import NonString, String
+from hraft.client.mirrors.settings import SettingsReader
+from tests.foreign_settings.documents import Place, fields, is_model, leaves, members, with_value
+
+PREFIX = "web/"
+UNKNOWN = "zzz_unknown"
+
+
+def facts(value, path=()):
+    """Return the type and the text of each part of a value, by its path. Many classes cannot compare themselves."""
+    if isinstance(value, pydantic.BaseModel):
+        parts = {**vars(value), **(value.model_extra or {})}
+    elif is_model(type(value)):
+        parts = {field.attribute: getattr(value, field.attribute, None) for field in fields(type(value))}
+    elif isinstance(value, Mapping):
+        parts = value
+    elif isinstance(value, list | tuple):
+        parts = dict(enumerate(value))
+    elif isinstance(value, set | frozenset):
+        parts = dict(enumerate(sorted(value, key=repr)))
+    elif isinstance(value, pydantic.SecretStr | pydantic.SecretBytes | pydantic.Secret):
+        parts = {"secret": value.get_secret_value()}
+    else:
+        return {path: f"{type(value).__name__} {re.sub(' at 0x[0-9a-f]+', '', repr(value))}"}
+    found = {path: type(value).__name__}
+    for name, part in parts.items():
+        found |= facts(part, (*path, name))
+    return found
+
+
+def differing(one, other):
+    return {path for path in one.keys() | other.keys() if one.get(path) != other.get(path)}
+
+
+def keys_of(document):
+    keys = read_keys(json.dumps(document).encode(), "settings.json", None, lambda warning: None)
+    return {name.decode(): value for name, value in keys.items()}
+
+
+def with_default_arguments(model, table, instance=None):
+    """Return a document with the arguments of each default instance below which it sets a field, as docs/settings.md says."""
+    passed = getattr(instance, "model_fields_set", None) if type(instance) is model else None
+    for field in fields(model):
+        is_argument = instance is not None and (passed is None or field.attribute in passed)
+        name = next((path[0] for path in field.paths if path[0] in table), None)
+        if name is None and is_argument:
+            table = with_value(table, field.paths[0], getattr(instance, field.attribute))
+        elif name is not None and isinstance(table[name], dict):
+            models = [get_origin(kind) or kind for kind in members(field.annotation) if is_model(kind)]
+            default = getattr(instance, field.attribute) if is_argument else _default(model, field.attribute)
+            if of_default := [kind for kind in models if isinstance(default, kind)]:
+                table = {**table, name: with_default_arguments(of_default[0], table[name], default)}
+            elif len(models) == 1:
+                table = {**table, name: with_default_arguments(models[0], table[name])}
+    return table
+
+
+def _default(model, attribute):
+    if hasattr(model, "__pydantic_fields__"):
+        info = model.__pydantic_fields__[attribute]
+        return None if info.default_factory_takes_validated_data else info.get_default(call_default_factory=True)
+    found = msgspec.structs.fields(model) if issubclass(model, msgspec.Struct) else dataclasses.fields(model)
+    field = next(each for each in found if each.name == attribute)
+    return field.default_factory() if callable(field.default_factory) else field.default
+
+
+class Judge:
+    """Sets each field of a model in turn, beginning with a document that the model accepts."""
+
+    def __init__(self, model, start):
+        self._model, self._start = model, start
+        self._reader = SettingsReader(model, PREFIX)
+        self._known = {}
+        #: The paths of the fields that were set, and the number of documents that set them.
+        self.fields, self.documents_count = set(), 0
+        #: The documents whose keys give another value than the library does, with and without a word about the key.
+        self.announced, self.silent = [], []
+        #: The documents that only the library accepts.
+        self.refused = []
+
+    def set_each_field(self):
+        for place, candidates in self._leaves():
+            for value in candidates:
+                document = place.document(value)
+                expected = self._by_library(document)
+                if expected is not None and self._is_change(place, document, expected):
+                    self.fields.add(place.attributes)
+                    self._compare(place, value, document, expected)
+                    break
+
+    def add_unknown_keys(self):
+        """Add a key to the folder of each nested model in turn. Only a model that allows extra names may change."""
+        places = {(place.folder, place.attributes[:-1]): place for place, _ in reversed(list(self._leaves()))}
+        for place in places.values():
+            known = self._by_library(place.surroundings)
+            if known is None or any(isinstance(name, int) for name in place.folder):  # A list is one key.
+                continue
+            place = place._replace(path=(*place.folder, UNKNOWN))
+            document = place.document("text")
+            if (expected := self._by_library(document)) is None:  # The model forbids extra names.
+                self._compare(place, "text", place.surroundings, known)
+            else:
+                self._compare(place, "text", document, expected)
+
+    def _leaves(self):
+        return leaves(self._model, Place((), self._start))
+
+    def _by_library(self, document):
+        """Return the facts of the library's instance, or None if the library refuses the document."""
+        document = _copied(document)  # Validators change their input.
+        try:
+            if hasattr(self._model, "__pydantic_fields__"):
+                instance = self._model(**document)
+            else:
+                instance = msgspec.convert(document, self._model)
+        except Exception:
+            return None
+        return facts(instance)
+
+    def _deviations(self, found, document, expected):
+        """Return where facts are not as expected, except for defaults that differ in each instance."""
+        paths = differing(found, expected)
+        return paths and paths - differing(expected, self._by_library(document))
+
+    def _is_change(self, place, document, expected):
+        """Return whether a document gives something else than it does without its new value."""
+        for other in (self._start, place.surroundings):
+            text = json.dumps(other)
+            if text not in self._known:
+                first = self._by_library(other)
+                self._known[text] = first, first and differing(first, self._by_library(other))
+            before, unsteady = self._known[text]
+            if before and not (self._deviations(before, document, expected) if unsteady else differing(before, expected)):
+                return False
+        return True
+
+    def _compare(self, place, value, document, expected):
+        """Read the keys that have a value at a place. `expected` is what the library makes of `document`."""
+        self.documents_count += 1
+        keys = keys_of(place.document(value))
+        path = "/".join(map(str, place.path))
+        changed = [name for name in keys if f"{path}/".startswith(f"{name}/")]
+        self._reader.warnings.clear()
+        result = self._reader.read(keys, changed)
+        if isinstance(result, InvalidSettings):
+            self.refused.append(f"{path} = {value!r}: {result}")
+            return
+        found = facts(result)
+        paths = self._deviations(found, document, expected)
+        if paths and (documented := self._by_library(completed := with_default_arguments(self._model, document))):
+            paths, expected = self._deviations(found, completed, documented), documented
+        if not paths:
+            return
+        where = min(paths, key=lambda each: (len(each), str(each)))
+        case = f"{path} = {value!r}: {where} is {found.get(where)}, and not {expected.get(where)}"
+        if words := self._words_about(keys, changed):
+            self.announced.append(f"{case}: {words}")
+        else:
+            self.silent.append(case)
+
+    def _words_about(self, keys, changed):
+        """Return what hraft says about the changed keys. `findings.unknown` is no excuse, because the library reads them."""
+        strings, others = ([name for name, value in keys.items() if isinstance(value, kind)] for kind in (String, NonString))
+        findings = self._reader.check(keys, strings, others)
+        words = []
+        for key in (PREFIX + name for name in changed):
+            words += [warning for warning in self._reader.warnings if repr(key) in warning]
+            words += [str(error) for error in findings.errors if key in error.keys]
+            words += [doubt for name, doubt in findings.doubts.items() if name == key]
+        return words
+
+
+def _copied(document):
+    if isinstance(document, dict):
+        return {name: _copied(value) for name, value in document.items()}
+    return [_copied(item) for item in document] if isinstance(document, list) else document
