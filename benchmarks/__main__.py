@@ -22,6 +22,7 @@ from benchmarks.million import million
 from benchmarks.more_nodes import more_nodes
 from benchmarks.processes import cpu_seconds, disk_mib, resident_mib
 from benchmarks.responsiveness import responsiveness
+from benchmarks.settings import settings
 from benchmarks.watchers import watching
 from hraft import BlockingClient
 from hraft.kv.commands import Set, encode_command
@@ -208,7 +209,7 @@ _COMMANDS = {
     each.__name__: each
     for each in (
         *(writes, failover, silent_leader, stability, endurance, restart),
-        *(watches, million, appends, more_nodes, responsiveness),
+        *(watches, million, appends, more_nodes, responsiveness, settings),
     )
 }
 
@@ -239,7 +240,9 @@ def main() -> None:
     )
     parser.add_argument("--calls", default="put,get,increment,lock,watch,list", help="compare: for the Python clients")
     parser.add_argument("--clients", default="1,16,64,256", help="compare: how many connections wrk has")
-    parser.add_argument("--rounds", type=int, default=5, help="compare, million, more_nodes: how often each has its turn")
+    parser.add_argument(
+        "--rounds", type=int, default=5, help="compare, million, more_nodes, settings: how often each has its turn"
+    )
     parser.add_argument("--fairness", action="store_true", help="compare: and how the slowest of 256 clients fares in each round")
     parser.add_argument("--json", help="compare: write all figures to this file")
     parser.add_argument("--plot", help="compare: draw the ratios of the Python clients into this PNG")

@@ -281,7 +281,7 @@ class Document:
     def _model(self, model: Any, folder: str, values: Values, place: _Place, document: dict[str, object]) -> dict[str, object]:
         is_in_pydantic = place.is_in_pydantic or is_pydantic(model)
         place = place._replace(may_rename=True) if may_rename(model) else place
-        self.models[folder] = model
+        self.models[folder], has_sources = model, is_settings(model)
         if (tag := tag_of(model)) is not None and tag[0] not in document:
             document[tag[0]] = Spelling(Literal[tag[1]]).read(values[tag[0]]) if tag[0] in values else tag[1]
             self.used.add(folder + tag[0])
@@ -290,8 +290,8 @@ class Document:
         fields: Sequence[Field] = fields_of(model)
         of_sources: Callable[[], dict[str, Any]] = dict
         offered = self._offer(model, folder, values, place, document)
-        may_be_renamed = bool(offered) and (place.may_rename or is_settings(model))
-        if is_settings(model):
+        may_be_renamed = bool(offered) and (place.may_rename or has_sources)
+        if has_sources:
             # Plain values come first, because a source may depend on them, for example to choose its file.
             fields = sorted(fields, key=lambda field: bool(self._knowledge.spelling(field.annotation).containers))
             of_sources = cache(
@@ -312,6 +312,8 @@ class Document:
                 start = f"{name}/"
                 may_nest = spelling.containers or spelling.is_any
                 below = {key[len(start) :]: value for key, value in values.items() if key.startswith(start)} if may_nest else {}
+                if not below and name not in values:
+                    continue
                 item = self._value(spelling, inner._replace(key=folder + name), values.get(name), below)
                 if item is not MISSING:
                     document[name] = item
@@ -326,7 +328,8 @@ class Document:
                     document[first] = arguments[first]
                     self.from_defaults.append(inner.key)
                     if may_be_renamed:
-                        self.remarks.update(dict.fromkeys(offered, _AFTER_DEFAULT))
+                        keys = (key for key in values if key in offered or key.partition("/")[0] in offered)
+                        self.remarks.update((folder + key, _AFTER_DEFAULT) for key in keys)
             elif field.is_required and len(spelling.kinds) == 1 and is_model(spelling.kinds[0]):
                 if not all(isinstance(each, Mapping) for each in environment()):  # A source has the whole instance.
                     continue
@@ -334,12 +337,12 @@ class Document:
                     self.left_missing[inner.key] = folder
                     continue
                 document[first] = self._below(spelling.kinds[0], f"{inner.key}/", {}, inner)  # Its fields may have defaults.
-        for name in [name for name in document if folder + name in self.offers]:
+        for name in [name for name in document if name in offered] if has_sources else ():
             document[name] = document.pop(name)  # Of two names that differ in case, a `BaseSettings` takes the first.
         return document
 
-    def _offer(self, model: Any, folder: str, values: Values, place: _Place, document: dict[str, object]) -> list[str]:
-        """Add the keys of a folder that no declared field takes to its document, and return them."""
+    def _offer(self, model: Any, folder: str, values: Values, place: _Place, document: dict[str, object]) -> set[str]:
+        """Add the keys of a folder that no declared field takes to its document. Return the names that they have there."""
         declared, starts = self._knowledge.names(model)
         allows_extra = pydantic_config(model).get("extra") == "allow"
         groups: dict[str, dict[str, bytes]] = {}
@@ -366,7 +369,7 @@ class Document:
             offer.put()
         if allows_extra:
             self._entries(self._knowledge.spelling(Any), folder, extra, place, document)
-        return [folder + name + rest for name, group in groups.items() for rest in group] + [folder + key for key in extra]
+        return {*groups, *extra}
 
     # --- within the value of one key -------------------------------------------------------------
 

@@ -208,11 +208,13 @@ def options_of(model: Any) -> frozenset[str]:
     return frozenset(name for name in names if name.startswith("_"))
 
 
+@lru_cache(_MODELS_COUNT)
 def forbids_unknown_fields(model: Any) -> bool:
     """Return whether msgspec would refuse each other name. Its errors tell only the first one."""
     return bool(getattr(getattr(class_of(model), "__struct_config__", None), "forbid_unknown_fields", False))
 
 
+@lru_cache(_MODELS_COUNT)
 def tag_of(model: Any) -> tuple[str, object] | None:
     """Return the name and the value of the tag of a Struct."""
     config = getattr(class_of(model), "__struct_config__", None)

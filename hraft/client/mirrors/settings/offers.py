@@ -38,6 +38,9 @@ class Offer(NamedTuple):
 
     def put(self, is_typed: bool = True) -> None:
         """Add the part to the document. Without `is_typed`, numbers, truth values and null stay text."""
+        if len(self.values) == 1 and "" in self.values:
+            self.table[self.name] = _guessed(self.values[""], is_typed)
+            return
         for rest in sorted(self.values):
             table, (*path, last) = self.table, (self.name, *rest.split("/")[1:])
             for name in path:

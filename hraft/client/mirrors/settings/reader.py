@@ -93,9 +93,8 @@ class SettingsReader(Generic[Model]):
             if offer.key not in read_places:
                 nearest = _most_similar(offer.name, offer.model, _SUGGESTION_RATIO)
                 unknown[offer.key] = nearest and offer.key.removesuffix(offer.name) + nearest
-        if conversion.wrong and any(
-            map(may_rename, document.models.values())
-        ):  # Only an instance shows what a validator has read.
+        # Only an instance shows what a validator has read.
+        if conversion.wrong and any(map(may_rename, document.models.values())):
             unknown = {name: nearest for name, nearest in unknown.items() if nearest is not None}
         not_text = document.not_kept_as_text.union(*(offer.typed_keys() for offer in read))
         doubts = {

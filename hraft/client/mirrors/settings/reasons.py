@@ -74,7 +74,7 @@ def mismatches(annotation: Any, document: object, error: Exception, path: tuple[
         return found
     cause = error.__cause__ if isinstance(error, msgspec.ValidationError) else error
     if type(cause).__module__.startswith("pydantic") and hasattr(cause, "errors"):
-        return [_of_pydantic(each, document, path) for each in cause.errors()]  # type: ignore[union-attr]
+        return [_of_pydantic(each, document, path) for each in cause.errors(include_url=False)]  # type: ignore[union-attr]
     return [_of_msgspec(error, path) if isinstance(error, msgspec.ValidationError) else _of_program(error, path)]
 
 
