@@ -6,6 +6,7 @@ import argparse
 import statistics
 import time
 from pathlib import Path
+from typing import Any
 
 import pydantic
 
@@ -31,7 +32,7 @@ def settings(cluster: ProcessCluster, arguments: argparse.Namespace) -> None:
                 puts = [Put(f"{prefix}tenants/{number}/{name}", "a" * 30) for number in range(count) for name in names]
                 for start in range(0, len(puts), limits.TRANSACTION_OPERATIONS_COUNT):
                     client.txn([], puts[start : start + limits.TRANSACTION_OPERATIONS_COUNT])
-            kinds = {
+            kinds: dict[str, tuple[str, dict[str, Any]]] = {
                 "no model": (f"{count}/", {}),
                 "a cache": (f"{count}/", {"cache": cache}),
                 "a model": (f"{count}/", {"model": Settings}),
@@ -43,7 +44,7 @@ def settings(cluster: ProcessCluster, arguments: argparse.Namespace) -> None:
                 print(f"{count:,} entries, {kind}: start {start_ms:.0f} ms, a change {change_ms:.0f} ms", flush=True)
 
 
-def _measure(client: BlockingClient, prefix: str, options: dict) -> tuple[float, float]:
+def _measure(client: BlockingClient, prefix: str, options: dict[str, Any]) -> tuple[float, float]:
     began = time.process_time()
     with client.mirror(prefix, **options) as mirror:
         time.sleep(1.2 if "cache" in options else 0)  # For the first write of the cache.
