@@ -25,7 +25,7 @@ from hraft.client.mirrors.settings.models import (
     pydantic_config,
 )
 from hraft.client.mirrors.settings.paths import Path, field_at, folders_of, replaced, value_at
-from hraft.client.mirrors.settings.reasons import IS_MISSING, Mismatch, without_values
+from hraft.client.mirrors.settings.reasons import IS_MISSING, KeyIndex, Mismatch
 from hraft.client.mirrors.settings.sources import ignores_arguments
 
 Model = TypeVar("Model")
@@ -47,6 +47,8 @@ class Findings(NamedTuple):
     unknown: dict[str, str | None]
     #: The keys whose text cannot tell its type, each with a sentence that says how it is read.
     doubts: dict[str, str]
+    #: The folders, with their slash, that were read as a mapping and not as a model.
+    mappings: set[str]
 
 
 class SettingsReader(Generic[Model]):
@@ -72,7 +74,8 @@ class SettingsReader(Generic[Model]):
         with delaying_forks():  # The checks of a model may import modules.
             conversion = Conversion(self.model, self._knowledge, values)
             self._warn(conversion, values)
-            return self._error(conversion, conversion.wrong[0], values, changed) if conversion.wrong else conversion.instance
+            wrong = conversion.wrong
+            return self._error(conversion, wrong[0], KeyIndex(values), changed) if wrong else conversion.instance
 
     def check(self, values: Values, strings: Collection[str] = (), non_strings: Collection[str] = ()) -> Findings:
         """Return all that is wrong with these keys. `strings` and `non_strings` say what they were in a file that has types."""
@@ -81,8 +84,9 @@ class SettingsReader(Generic[Model]):
         became_text = sorted(document.only_text.intersection(non_strings))
         wrong += [Mismatch((name,), _IS_NULL) for name in became_text if values[name] == b"null"]
         errors: dict[tuple[str, ...], InvalidSettings] = {}
+        index = KeyIndex(values)
         for mismatch in wrong:
-            error = self._error(None, mismatch, values, values)
+            error = self._error(None, mismatch, index)
             errors.setdefault(error.keys, error)
         read = conversion.read_among([*document.offers.values(), *document.offers_in_json])
         read += (offer for offer in document.offers.values() if pydantic_config(offer.model).get("extra") == "allow")
@@ -107,6 +111,7 @@ class SettingsReader(Generic[Model]):
             list(errors.values()),
             {self._prefix + name: nearest and self._prefix + nearest for name, nearest in sorted(unknown.items())},
             {self._prefix + name: doubt for name, doubt in sorted(doubts.items())},
+            {self._prefix + folder for folder in document.mappings - document.models.keys()},
         )
 
     def differences(self, values: Values, expected: Mapping[Path, object]) -> list[Path]:
@@ -153,16 +158,16 @@ class SettingsReader(Generic[Model]):
         return "/".join(names)
 
     def _error(
-        self, conversion: Conversion | None, mismatch: Mismatch, values: Values, changed: Collection[str]
+        self, conversion: Conversion | None, mismatch: Mismatch, index: KeyIndex, changed: Collection[str] | None = None
     ) -> InvalidSettings:
         """With `conversion`, a wrong field without a key is blamed on the keys that the model reads under other names."""
-        reason, suspects = mismatch.reason, _suspects(mismatch, values, changed)
-        if conversion is not None and reason != IS_MISSING and suspects[0] not in values:
+        reason, suspects = mismatch.reason, _suspects(mismatch, index, changed)
+        if conversion is not None and reason != IS_MISSING and suspects[0] not in index.values:
             folders = folders_of(suspects[0])
             offers = (offer for offer in conversion.document.offers.values() if offer.key.removesuffix(offer.name) in folders)
             suspects = sorted(key for offer in conversion.read_among(offers) for key in offer.keys) or suspects
         if mismatch.may_show_values:
-            reason = without_values(reason, values, {*suspects, *_suspects(mismatch, values, values)})
+            reason = index.without_values(reason, {*suspects, *_suspects(mismatch, index)})
         return InvalidSettings(tuple(self._prefix + name for name in suspects), reason)
 
     # --- ignored keys ----------------------------------------------------------------------------
@@ -248,12 +253,13 @@ def _most_similar(name: str, model: Any, ratio: float) -> str | None:
     return next((by_plain[each] for each in (*get_close_matches(plain, by_plain, 1, ratio), *swapped)), None)
 
 
-def _suspects(mismatch: Mismatch, values: Values, changed: Collection[str]) -> list[str]:
-    """Return the names of the keys that a mismatch is about."""
+def _suspects(mismatch: Mismatch, index: KeyIndex, changed: Collection[str] | None = None) -> list[str]:
+    """Return the names of the keys that a mismatch is about. Of a folder, these are the `changed` ones, or else all."""
     path = mismatch.path
     for length in range(len(path), 0, -1):
-        if (name := "/".join(path[:length])) in values:
+        if (name := "/".join(path[:length])) in index.values:
             return [name]
     folder = "".join(f"{part}/" for part in path)
-    below = [] if mismatch.reason == IS_MISSING else sorted(name for name in changed if name.startswith(folder))
+    names = index.below(folder) if changed is None else changed
+    below = [] if mismatch.reason == IS_MISSING else sorted(name for name in names if name.startswith(folder))
     return below or ["/".join(path)]

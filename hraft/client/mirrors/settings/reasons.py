@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import re
 import sys
+from bisect import bisect_left
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
+from functools import cached_property
 from typing import Any, NamedTuple, get_args
 
 import msgspec
@@ -129,21 +131,46 @@ def _of_program(error: Exception, path: tuple[str, ...]) -> Mismatch:
     return Mismatch(path, f"{type(error).__name__}: {error}", True)
 
 
-def without_values(reason: str, values: Mapping[str, bytes], suspects: Collection[str]) -> str:
-    """Remove what may be a secret from a message: the values of the keys, and all quotations.
+class KeyIndex:
+    """The keys of one reading, arranged so that the work for an error does not grow with their number."""
 
-    A quotation can be a secret that no key has in this form, such as one from the environment.
-    """
-    texts = {
-        text
-        for name, value in values.items()
-        for text in _texts(value)
-        if len(text) >= (1 if name in suspects else _SECRET_CHARACTERS_COUNT)
-    }
-    for text in sorted((text for text in texts if text.lower() in reason.lower()), key=len, reverse=True):
-        # The 19 in 0.19 is a part of another number.
-        reason = re.sub(rf"(?<!\w)(?<!\d\.){re.escape(text)}(?!\w|\.\d)", "...", reason, flags=re.IGNORECASE)
-    return " ".join(re.sub(r"""(?<!\w)b?(['"]).*?\1(?!\w)""", "...", reason, flags=re.DOTALL).split())
+    def __init__(self, values: Mapping[str, bytes]) -> None:
+        self.values = values
+
+    @cached_property
+    def _names(self) -> list[str]:
+        return sorted(self.values)
+
+    @cached_property
+    def _secrets(self) -> dict[int, dict[str, str]]:
+        """Return the texts that may be secrets, by their length and their form in lower case."""
+        secrets: dict[int, dict[str, str]] = {}
+        for value in self.values.values():
+            for text in _texts(value):
+                if len(text) >= _SECRET_CHARACTERS_COUNT:
+                    secrets.setdefault(len(text.lower()), {})[text.lower()] = text
+        return secrets
+
+    def below(self, folder: str) -> list[str]:
+        """Return the names in a folder, which is empty or ends with a slash."""
+        end = bisect_left(self._names, f"{folder[:-1]}0") if folder else None  # 0 follows the slash.
+        return self._names[bisect_left(self._names, folder) : end]
+
+    def without_values(self, reason: str, suspects: Collection[str]) -> str:
+        """Remove what may be a secret from a message: the values of the keys, and all quotations.
+
+        A quotation can be a secret that no key has in this form, such as one from the environment.
+        """
+        lower = reason.lower()
+        texts = {text for name in suspects for text in _texts(self.values.get(name, b"")) if text and text.lower() in lower}
+        for length, secrets in self._secrets.items():
+            starts = range(len(lower) - length + 1)
+            parts = secrets if len(secrets) < len(starts) else (lower[start : start + length] for start in starts)
+            texts.update(secrets[part] for part in parts if part in secrets and part in lower)
+        for text in sorted(texts, key=len, reverse=True):
+            # The 19 in 0.19 is a part of another number.
+            reason = re.sub(rf"(?<!\w)(?<!\d\.){re.escape(text)}(?!\w|\.\d)", "...", reason, flags=re.IGNORECASE)
+        return " ".join(re.sub(r"""(?<!\w)b?(['"]).*?\1(?!\w)""", "...", reason, flags=re.DOTALL).split())
 
 
 def _texts(value: bytes) -> Iterator[str]:
