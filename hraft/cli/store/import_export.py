@@ -15,12 +15,12 @@ from hraft.cli.store.bulk_write import changes_of, check_sizes, first_with_value
 from hraft.cli.store.hints import can_be_pruned, hint_at_backup, hint_at_prefix, hint_at_undo
 from hraft.cli.store.history_room import HistoryRoom
 from hraft.cli.store.key_files.entries import Incomplete, Omitted, Warn, quoted
-from hraft.cli.store.key_files.formats import READERS, WRITERS, file_in_parts, read_keys
+from hraft.cli.store.key_files.formats import READERS, WRITTEN_FORMATS, file_in_parts, read_keys
 from hraft.cli.store.keys import read_input, revision_option
 from hraft.cli.store.marks import is_mark, report_marks, without_passed_marks
 from hraft.cli.store.prefix_import import PrefixImport
 from hraft.cli.store.prefix_reading import items_at, read_prefix
-from hraft.cli.store.untyped_tables import with_whole_tables
+from hraft.cli.store.untyped_tables import warn_of_keys_in_tables, with_whole_tables
 from hraft.client.client import Client
 from hraft.client.transactions import Put, to_bytes
 from hraft.errors import HraftError
@@ -113,6 +113,7 @@ def import_keys(
         whole = PrefixImport(session, bytes_of(prefix), wanted, is_pruning, model, warn, room) if is_pruning or model else None
         if whole is None:
             await room.read_and_check(client, wanted)
+            await warn_of_keys_in_tables(client, wanted, bytes_of(prefix), warn)
         if is_dry_run:
             changes, deletions = (await whole.plan(client))[:2] if whole else (await changes_of(session, client, puts), [])
             # A table can have gained entries of the store, which stay out of the log of a CI.
@@ -165,7 +166,7 @@ def _read_file(
 
     try:
         data = read_input(file)
-        found = read_keys(data, name, kind, warn_of_file, model.read_variables if model else None, warns_of_null=model is None)
+        found = read_keys(data, name, kind, warn_of_file, model.read_variables if model else None, warns_of_types=model is None)
         if is_pruning and not found and data.strip() != b"{}" and b"#" not in data:
             raise ValueError("it is empty, so --prune would delete all keys; if you want that, import {} as JSON")
         values = {bytes_of(prefix) + key: value for key, value in found.items()}
@@ -206,7 +207,7 @@ def _print_counts(
 @click.command("export")
 @click.option("--prefix", default="", help="Write only the keys with this prefix, and remove it from their names.")
 @click.option(
-    "--format", "kind", type=click.Choice(list(WRITERS)), default="json", show_default=True, help="Format of the output."
+    "--format", "kind", type=click.Choice(WRITTEN_FORMATS), default="json", show_default=True, help="Format of the output."
 )
 @revision_option
 @click.option(

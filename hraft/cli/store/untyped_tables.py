@@ -6,15 +6,23 @@ of the model show which tables these are. Nested models keep their keys, because
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from datetime import date, time
+from functools import reduce
+from operator import getitem
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 import msgspec
 
 from hraft import limits
+from hraft.cli.store.bulk_write import batches
 from hraft.cli.store.key_files.entries import Warn, quoted
-from hraft.cli.store.key_files.nested import NonString, String, Typed, finite
+from hraft.cli.store.key_files.nested import NonString, Typed, finite, listed
+from hraft.client.client import Client
+from hraft.client.errors import Forbidden
+from hraft.client.results import TxnDone
+from hraft.client.transactions import Compare, Put, Txn
 
 if TYPE_CHECKING:
     from hraft.client.mirrors.settings.reader import Findings
@@ -22,8 +30,6 @@ if TYPE_CHECKING:
 _Path: TypeAlias = tuple[str, ...]
 #: Returns what the model finds in some keys, and reports nothing.
 _Trial: TypeAlias = Callable[[Mapping[bytes, bytes]], "Findings"]
-#: A mapping takes a key with this name, and a model does not.
-_NO_FIELD: Final = b"/-"
 
 
 class Table(NonString):
@@ -37,21 +43,22 @@ def with_whole_tables(values: Mapping[bytes, bytes], prefix: bytes, trial: _Tria
     """Return the keys of a file, with one `Table` for each mapping whose entries would lose their types. Keys have the prefix."""
     result = dict(values)
     nested = {key: value.path for key, value in values.items() if isinstance(value, Typed) and len(value.path) > 1}
-    doubted = _keys(trial(values).doubts) if nested else set()
+    if not nested:
+        return result
+    findings = trial(values)
+    doubted, mappings = _keys(findings.doubts), _keys(findings.mappings)
     paths = {path[:-1] for key, path in nested.items() if key in doubted}
     while paths:
         depth = max(map(len, paths))  # Tables of the same depth do not overlap, so one trial serves for all.
         deepest = {prefix + "/".join(path).encode(): path for path in sorted(paths) if len(path) == depth}
         paths = {path for path in paths if len(path) < depth}
-        unknown = _keys(trial(result | {key + _NO_FIELD: b"0" for key in deepest}).unknown)
-        tables = _tables(result, {key: path for key, path in deepest.items() if key + _NO_FIELD not in unknown})
-        if not tables:
-            continue
+        tables = _tables(result, deepest)
         # Within a table without types, JSON in the key of an inner table is text, too.
         findings = trial(_replaced(result, tables) | dict.fromkeys(tables, NonString(b"{}")))
         for key in _keys([*findings.doubts, *findings.unknown]).intersection(tables):
             if outer := tables.pop(key).path[:-1]:
                 paths.add(outer)
+        tables = {key: table for key, table in tables.items() if key + b"/" in mappings}
         # A `dict[str, str]` takes the text of a number, but not the number.
         while tables and (refused := _refused(trial(_replaced(result, tables))).intersection(tables)):
             tables = {key: table for key, table in tables.items() if key not in refused}
@@ -81,32 +88,25 @@ def _tables(values: Mapping[bytes, bytes], paths: Mapping[bytes, _Path]) -> dict
             members[value.path[:depth]][key] = value
     tables = {}
     for key, path in paths.items():
-        document: dict[str, Any] = {}
         replaced_keys = set(members[path])
         for value in members[path].values():
-            _insert(document, value.path[depth:], value)
             if isinstance(value, Table):
                 replaced_keys |= value.replaced_keys
-        table = Table(msgspec.json.encode(document))
-        table.path, table.replaced_keys = path, frozenset(replaced_keys - {key})
+        root = next(iter(members[path].values())).root
+        document = finite(reduce(getitem, path[1:], root), warn=lambda: None)  # The check of the model warns.
+        table = Table(msgspec.json.encode(_with_times_as_text(document)))
+        table.path, table.root, table.replaced_keys = path, root, frozenset(replaced_keys - {key})
         is_taken = key in values and key not in members[path]  # The file also has a name with slashes for this key.
         if not is_taken and len(table) <= limits.REQUEST_BODY_BYTES:
             tables[key] = table
     return tables
 
 
-def _insert(document: dict[str, Any], path: _Path, value: Typed) -> None:
-    entries = None if isinstance(value, String) else _entries(value)
-    for name in path[:-1] if entries is None else path:
-        document = document.setdefault(name, {})
-    if entries is not None:
-        document.update(entries)
-    elif isinstance(value, String):
-        document[path[-1]] = value.decode()
-    elif value in (b"true", b"false", b"null"):
-        document[path[-1]] = msgspec.Raw(value)
-    else:
-        document[path[-1]] = finite(msgspec.Raw(value), warn=lambda: None)  # The check of the model warns.
+def _with_times_as_text(value: Any) -> Any:
+    """Write dates and times as in a key of their own."""
+    if isinstance(value, dict):
+        return {name: _with_times_as_text(inner) for name, inner in value.items()}
+    return value.isoformat() if isinstance(value, date | time) else value
 
 
 def _entries(text: bytes) -> dict[str, msgspec.Raw] | None:
@@ -117,10 +117,10 @@ def _entries(text: bytes) -> dict[str, msgspec.Raw] | None:
 
 
 def with_stored_entries(values: Mapping[bytes, bytes], stored: Mapping[bytes, bytes], warn: Warn) -> dict[bytes, bytes]:
-    """Add the entries that only the store has to each `Table`. Without --prune, they stay, as they do in keys of their own."""
+    """Add the entries that only the store has to each table in JSON. Without --prune, they stay, like keys of their own."""
     result = dict(values)
     for key, table in values.items():
-        if isinstance(table, Table) and key in stored and (merged := _merged(stored[key], table)) != table:
+        if isinstance(table, NonString) and key in stored and (merged := _merged(stored[key], table)) != table:
             warn(f"the table {quoted(key)} keeps entries that are only in the store; --prune deletes them")
             result[key] = Table(merged)
     return result
@@ -148,3 +148,24 @@ def warn_of_hidden_entries(values: Mapping[bytes, bytes], kept: Collection[bytes
             key = key.rpartition(b"/")[0]
     for key in sorted(entries.intersection(kept)):
         warn(f"{quoted(key)} stays in the store, and takes precedence over the entry of the file; `hraft del` deletes it")
+
+
+async def warn_of_keys_in_tables(client: Client, values: Mapping[bytes, bytes], prefix: bytes, warn: Warn) -> None:
+    """Warn of the keys below a key with the prefix that stays in the store, and has a JSON object with entries."""
+
+    def keys_above(key: bytes) -> Iterator[bytes]:
+        while (key := key.rpartition(b"/")[0]) and key.startswith(prefix):
+            yield key
+
+    tables = set()
+    for batch in batches([Put(key, b"") for key in sorted({each for key in values for each in keys_above(key)} - values.keys())]):
+        # A brace before a quote or white space. Comparing spares the transfer of the values.
+        questions = [Txn([Compare(put.key).value > b"{", Compare(put.key).value < b"{#"]) for put in batch]
+        with suppress(Forbidden):  # A user may have only the keys below.
+            results = (await client.txn(then=questions)).results
+            tables |= {put.key for put, done in zip(batch, results, strict=True) if isinstance(done, TxnDone) and done.succeeded}
+    if below := {key: value for key, value in values.items() if not tables.isdisjoint(keys_above(key))}:
+        warn(
+            f"keys are below a table that the store has as JSON: {listed(below)}; "
+            "they take precedence over its entries, and are text in a field without a type; --model updates the table"
+        )

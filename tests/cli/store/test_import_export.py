@@ -24,7 +24,7 @@ def test_import_batches_writes_and_skips_unchanged_keys() -> None:
     node = Node("writer")
     pairs = {"p/large": "x" * 200_000, **numbered(100)}
     assert "101 keys changed, 0 unchanged\n" == node.imports(pairs)[1]
-    assert ["POST", "GET", "POST", "POST", "POST"] == [request.method for request in node.requests]
+    assert ["POST", "POST", "GET", "POST", "POST", "POST"] == [request.method for request in node.requests]
     revision = node.revision
     assert {"changed": 0, "unchanged": 101} == json.loads(node.imports(pairs, is_json=True)[1])
     assert revision == node.revision
@@ -70,7 +70,7 @@ _COMPARISONS_COUNT = 3
 def test_an_import_that_is_cut_off(number, error, code, message) -> None:
     """The exit code says that nothing was done only if that is true. Repeating the command completes it."""
     node = Node("writer")
-    node.before = {2 + _COMPARISONS_COUNT + number: error}  # Two requests read the sizes of the values.
+    node.before = {3 + _COMPARISONS_COUNT + number: error}  # Two requests read the sizes of the values, and one finds tables.
     result, _ = node.imports(numbered(200))
     assert (code, 64 * (number - 1)) == (result.exit_code, node.count("p/"))
     assert message in result.stderr
@@ -99,7 +99,7 @@ def test_more_changes_get_a_warning_that_programs_can_see_a_part(pairs) -> None:
 def test_a_large_import_compares_only_its_first_keys_twice() -> None:
     node = Node("writer")
     node.imports(numbered(640))
-    assert 5 + _COMPARISONS_COUNT + 10 == len(node.requests)  # Five read the sizes of the values.
+    assert 6 + _COMPARISONS_COUNT + 10 == len(node.requests)  # Five read the sizes of the values, and one finds tables.
 
 
 def test_dry_run() -> None:

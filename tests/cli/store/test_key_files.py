@@ -13,7 +13,7 @@ from dotenv import dotenv_values
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hraft.cli.store.key_files.formats import file_of, read_keys
+from hraft.cli.store.key_files.formats import file_in_parts, read_keys
 from tests.releases import FOLDER
 from tests.support.requirements import needs_posix, require
 
@@ -25,7 +25,7 @@ def read(data, name, kind=None, warnings=None):
 
 
 def write(pairs, kind):
-    return file_of({key.encode(): value for key, value in pairs.items()}, kind, pytest.fail)
+    return b"".join(file_in_parts({key.encode(): value for key, value in pairs.items()}, kind, pytest.fail))
 
 
 EXPECTED = {"a/colour": b"blue", "a/greeting": 'Hello, "Zoë"'.encode(), "a/port": b"8080", "a/ratio": b"1.50"}
@@ -234,7 +234,7 @@ def test_cells_that_spreadsheets_keep() -> None:
 def test_the_key_of_a_folder() -> None:
     """It equals the prefix, so its name is empty. Only JSON has such names, but hraft 0.2 has written them to tables."""
     warnings = []
-    assert b"a=1\n" == file_of({b"": b"", b"a": b"1"}, "env", warnings.append)
+    assert [b"a=1\n"] == list(file_in_parts({b"": b"", b"a": b"1"}, "env", warnings.append))
     assert {"a": b"1"} == read(b"key,value\r\n,\r\na,1\r\n", "x.csv", warnings=warnings)
     assert 2 == len(warnings)
     assert {"": b"x"} == read(b"key,value\r\n,x\r\n", "x.csv") == read(write({"": b"x"}, "json"), "x.json")

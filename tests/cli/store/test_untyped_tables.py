@@ -1,6 +1,8 @@
 """`hraft import --model` stores a table without types as JSON in one key."""
 
+import cProfile
 import json
+import re
 import shlex
 import sys
 from dataclasses import dataclass, field
@@ -8,8 +10,10 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from pydantic import BaseModel, ConfigDict, field_validator, model_validator
 
 from hraft import limits
+from hraft.client.mirrors.settings import SettingsReader
 from tests.cli.cli_doubles import run
 from tests.cli.store.import_doubles import Node
 
@@ -93,3 +97,112 @@ def test_a_table_that_is_too_large_for_one_key_gets_a_warning(node):
 def test_a_table_does_not_replace_another_value_of_its_key(node):
     node.imports({"databases/a/options": '{"a": 1}', "databases": {"a": {"options": {"b": 2}}}}, *WITH_MODEL)
     assert {"p/databases/a/options": '{"a": 1}', "p/databases/a/options/b": "2"} == node.values("p/")
+
+
+class OpenDb(BaseModel):
+    model_config = ConfigDict(extra="allow")
+    host: str = ""
+    port: int = 5432
+
+
+class SizedDb(BaseModel):
+    host: str = ""
+    port: int = 5432
+    size: int | str = 0
+
+
+class WithOpenDb(BaseModel):
+    token: str
+    db: OpenDb = OpenDb(port=6432)
+
+
+class WithValidator(BaseModel):
+    token: str
+    db: SizedDb = SizedDb(port=6432)
+
+    @model_validator(mode="before")
+    @classmethod
+    def unchanged(cls, document):
+        return document
+
+
+@pytest.mark.parametrize(
+    ("model", "entry"), [(WithOpenDb, {"echo": False}), (WithOpenDb, {"pool": {"echo": False}}), (WithValidator, {"size": "5"})]
+)
+def test_a_nested_model_keeps_its_keys_and_so_its_default_instance(node, model, entry):
+    sys.modules["program"].Settings = model
+    node.set({"p/token": "t"})
+    assert 0 == node.imports({"db": {"host": "prod", **entry}}, *WITH_MODEL)[0].exit_code
+    assert ("prod", None) == (node.values("p/").get("p/db/host"), node.values("p/").get("p/db"))
+
+
+@pytest.mark.parametrize("table", [{}, {"/api/": "x"}])
+def test_a_table_whose_entries_have_no_keys_deletes_no_entry(node, table):
+    node.imports({"options": {"a": 1}}, *WITH_MODEL)
+    assert "'p/options' keeps entries" in node.imports({"options": table}, *WITH_MODEL)[0].stderr
+    assert {**table, "a": 1} == json.loads(node.values("p/")["p/options"])
+    node.imports({"options": table}, *WITH_MODEL, "--prune")
+    assert table == json.loads(node.values("p/")["p/options"])
+
+
+def test_a_table_keeps_the_order_of_the_file(node):
+    table = {"/api/": 1, "b": {"": 2, "c": 3}, "": 4, "a": False}
+    node.imports({"options": table}, *WITH_MODEL)
+    assert {"p/options": json.dumps(table, separators=(",", ":"))} == node.values("p/")
+
+
+def test_keys_below_a_stored_table_get_a_warning_without_a_model(node, tmp_path):
+    node.set({"p/options": TABLE, "p/empty": "{}", "p/text": "{name}"})
+    (file := tmp_path / "a.yaml").write_text("empty: {a: 1}\ntext: {a: 1}\noptions:\n  tls:\n    verify: 1\n  size: 2")
+    for words, count in (["--dry-run"], 1), ([], 1), (["--prune"], 0):
+        stderr = run(node, "import", str(file), "--prefix", "p/", *words)[0].stderr
+        assert count == stderr.count("warning") == stderr.count(": 'p/options/tls/verify' (line 5), 'p/options/size' (line 6);")
+
+
+def test_a_file_that_has_the_key_of_a_table_gets_no_warning(node):
+    node.set({"p/options": TABLE})
+    assert "warning" not in node.imports({"options": TABLE, "options/a": "false"}, "--prefix", "p/")[0].stderr
+
+
+def test_each_false_in_a_table_is_counted_in_one_warning(node, tmp_path):
+    (file := tmp_path / "a.yaml").write_text("a: false\nb:\n  c: 'false'\n" + "".join(f"  d{n}: false\n" for n in range(7)))
+    stderr = run(node, "import", str(file))[0].stderr
+    assert 1 == stderr.count("warning")
+    assert ": 'b/d0' (line 4), 'b/d1' (line 5)" in stderr
+    assert "(line 8) and 2 more;" in stderr
+
+
+class Target(BaseModel):
+    options: dict[str, Any]
+
+    @field_validator("options")
+    @classmethod
+    def has_url(cls, options):
+        if "url" not in options:
+            raise ValueError("needs a url")
+        return options
+
+
+class RefusedTarget(BaseModel):
+    options: dict[str, Any]
+
+    @model_validator(mode="after")
+    def refuse(self):
+        raise ValueError(f"{self.options.get('url')} is down")
+
+
+@pytest.mark.parametrize("target", [Target, RefusedTarget])
+def test_a_check_with_many_errors_takes_linear_work(target):
+    class Targets(BaseModel):
+        targets: dict[str, target]
+
+    def calls_count(count):
+        values = {f"targets/{n}/options/{'uri' if target is Target else 'url'}": b"http://h%03d" % n for n in range(count)}
+        reader, profile = SettingsReader(Targets, ""), cProfile.Profile()
+        re.purge()
+        errors = profile.runcall(reader.check, values).errors
+        assert count == len(errors)
+        assert not any("http" in str(error) for error in errors)
+        return sum(entry.callcount for entry in profile.getstats())
+
+    assert calls_count(200) < 2.1 * calls_count(100)

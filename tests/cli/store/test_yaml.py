@@ -120,8 +120,8 @@ def test_what_the_specification_reads_differently_gets_a_warning(text):
 
 
 def test_each_null_gets_a_warning_with_its_line():
-    text = b"a: &a\n  password:\n  port: 1\nb: {<<: *a, on: false, list: [~], word: 'null', empty: ''}\ntoken: ~ # none"
-    read_keys(text, "a.yaml", None, (warnings := []).append, warns_of_null=True)
+    text = b"a: &a\n  password:\n  port: 1\nb: {<<: *a, on: true, list: [~], word: 'null', empty: ''}\ntoken: ~ # none"
+    read_keys(text, "a.yaml", None, (warnings := []).append, warns_of_types=True)
     assert [each.partition(" has")[0] for each in warnings] == ["line 2: 'a/password'", "line 2: 'b/password'", "line 5: 'token'"]
 
 

@@ -14,7 +14,7 @@ from typing import Final
 
 from hraft.cli.store.key_files.entries import Entry, Warn, quoted
 from hraft.cli.store.key_files.env import read_env, write_env
-from hraft.cli.store.key_files.nested import NonString, json_in_parts, read_json, read_toml, write_json
+from hraft.cli.store.key_files.nested import NonString, json_in_parts, listed, read_json, read_toml
 from hraft.cli.store.key_files.other_stores import etcd_in_parts
 from hraft.cli.store.key_files.table import read_csv, write_csv
 from hraft.kv.json_input import in_utf8
@@ -29,7 +29,8 @@ def _read_yaml(text: str, warn: Warn) -> Iterator[Entry]:
 
 
 READERS: Final = {"json": read_json, "env": read_env, "csv": read_csv, "toml": read_toml, "yaml": _read_yaml}
-WRITERS: Final = {"json": write_json, "env": write_env, "csv": write_csv}
+_TEXT_WRITERS: Final = {"env": write_env, "csv": write_csv}
+WRITTEN_FORMATS: Final = ("json", *_TEXT_WRITERS)
 _PART_BYTES: Final = 64 * 1024
 #: Suffixes of formats that are not read, and what to do instead.
 _UNSUPPORTED: Final = {
@@ -44,7 +45,7 @@ def read_keys(
     kind: str | None,
     warn: Warn,
     read_variables: Callable[[bytes, Warn], Iterable[Entry]] | None = None,
-    warns_of_null: bool = False,
+    warns_of_types: bool = False,
 ) -> dict[bytes, bytes]:
     """Return the keys of a file with their values. Raises ValueError.
 
@@ -61,12 +62,23 @@ def read_keys(
                 raise ValueError(f"the key {quoted(key)} occurs twice, with different values")
     except RecursionError as error:
         raise ValueError("it is nested too deeply") from error
-    for key, (value, where) in found.items():
-        # The text of a number, a truth value or a list still says what the file says. That of null is a word, and so is true.
-        if warns_of_null and isinstance(value, NonString) and value == b"null":
-            place = f"{where}: " if where else ""
+    values = {key: value for key, (value, _) in found.items()}
+    if warns_of_types:
+        _warn_of_types({key: value for key, value in values.items() if isinstance(value, NonString)}, warn)
+    return values
+
+
+def _warn_of_types(values: dict[bytes, NonString], warn: Warn) -> None:
+    """The text of a number or a list still says what the file says. As text, null and false are words, and so are true."""
+    for key, value in values.items():
+        if value == b"null":
+            place = f"{value.place}: " if value.place else ""
             warn(f'{place}{quoted(key)} has no value, and is stored as the text null; write "", leave it out, or pass --model')
-    return {key: value for key, (value, _) in found.items()}
+    if falses := {key: value for key, value in values.items() if value == b"false" and len(value.path) > 1}:
+        warn(
+            f"false in a table is stored as text: {listed(falses)}; only a field without a type, such as a dict[str, Any], "
+            "keeps that text, which counts as true; --model avoids this"
+        )
 
 
 def _entries(data: bytes, kind: str | None, warn: Warn) -> Iterable[Entry]:
@@ -102,7 +114,7 @@ def _format_of(name: str) -> str | None:
 def file_in_parts(pairs: dict[bytes, bytes], kind: str, warn: Warn) -> Iterator[bytes]:
     """Return the parts of a file with the keys. JSON is made while it is written, and takes any key. Raises ValueError."""
     if kind != "json":
-        return iter([file_of(pairs, kind, warn)])
+        return iter([_text_file(pairs, kind, warn)])
     try:
         parts = json_in_parts({key.decode(): value for key, value in pairs.items()})
     except UnicodeDecodeError as error:
@@ -122,15 +134,15 @@ def _joined(texts: Iterable[str]) -> Iterator[bytes]:
     yield bytes(part)
 
 
-def file_of(pairs: dict[bytes, bytes], kind: str, warn: Warn) -> bytes:
-    """Return a file with the keys and their values. Raises ValueError."""
+def _text_file(pairs: dict[bytes, bytes], kind: str, warn: Warn) -> bytes:
+    """Return an .env or CSV file with the keys and their values. Raises ValueError."""
     try:
         named = {key.decode(): value for key, value in pairs.items()}
     except UnicodeDecodeError as error:
         raise ValueError(f"the key {error.object!r:.80} is not text; use --format json") from error
-    if kind != "json" and "" in named:
+    if "" in named:
         # Consul creates such a key, without a value, for each folder.
         if named.pop(""):
             raise ValueError("the key that equals --prefix would have no name; pass a shorter prefix, or use --format json")
         warn("the key that equals --prefix is left out, because it has neither a name nor a value")
-    return WRITERS[kind](named).encode()
+    return _TEXT_WRITERS[kind](named).encode()

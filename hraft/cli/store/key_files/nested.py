@@ -9,10 +9,11 @@ import json
 import re
 import sys
 from base64 import b64decode, b64encode
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from datetime import date, time
 from functools import cache
-from typing import Any
+from itertools import islice
+from typing import Any, Final
 
 import msgspec
 
@@ -21,12 +22,18 @@ from hraft.cli.store.key_files.other_stores import advice_for_listing, is_of_etc
 from hraft.kv.json_input import object_of
 from hraft.operating_system.shell import RECODES_OUTPUT
 
+_LISTED_COUNT: Final = 5
+
 
 class Typed(bytes):
     """A value of a file that has types."""
 
     #: The names that lead to the value in its file.
     path: tuple[str, ...] = ()
+    #: What the file has for the first of these names.
+    root: Any = None
+    #: Such as "line 3", if that is known.
+    place = ""
 
 
 class String(Typed):
@@ -61,7 +68,7 @@ def read_json(text: str, warn: Warn) -> Iterator[Entry]:
 
 
 def _binary(key: str, value: dict[str, Any]) -> bytes | dict[str, Any]:
-    """Decode what `write_json` writes for a value that is not text."""
+    """Decode what `json_in_parts` writes for a value that is not text."""
     try:
         return b64decode(value["base64"], validate=True) if isinstance(value["base64"], str) else value
     except ValueError as error:
@@ -85,14 +92,15 @@ def read_toml(text: str, warn: Warn) -> Iterator[Entry]:
         yield from flattened((key,), value, warn)
 
 
-def flattened(path: tuple[str, ...], value: Any, warn: Warn) -> Iterator[Entry]:
+def flattened(path: tuple[str, ...], value: Any, warn: Warn, root: Any = None) -> Iterator[Entry]:
     """Yield the keys for a value of a document, to which the names in `path` lead. Raises ValueError."""
     key = "/".join(path)
+    root = value if root is None else root
     if isinstance(value, dict) and value:
         odd = {name: inner for name, inner in value.items() if not _fits_into_key(name, inner)}
         for name, inner in value.items():
             if name not in odd:
-                yield from flattened((*path, name), inner, warn)
+                yield from flattened((*path, name), inner, warn, root)
         if not odd:
             return
         value = odd
@@ -103,7 +111,7 @@ def flattened(path: tuple[str, ...], value: Any, warn: Warn) -> Iterator[Entry]:
             value = finite(value, cache(lambda: warn(f"JSON has no inf and nan, so {quoted(key)} has them as strings")))
         if not isinstance(value, bytes):
             value = String(value.encode()) if isinstance(value, str) else NonString(msgspec.json.encode(value))
-            value.path = path
+            value.path, value.root = path, root
         yield key.encode(), value, ""
     except UnicodeEncodeError as error:
         raise ValueError(f"the key {quoted(key)} or its value has half of a surrogate pair, which is not text") from error
@@ -112,6 +120,15 @@ def flattened(path: tuple[str, ...], value: Any, warn: Warn) -> Iterator[Entry]:
 def _fits_into_key(name: str, value: Any) -> bool:
     """Return whether a reader of the keys can tell where the name of an entry ends."""
     return bool(name) and not name.endswith("/") and not ("/" in name and isinstance(value, dict))
+
+
+def listed(values: Mapping[bytes, bytes]) -> str:
+    """Return the first few keys for a message, with their lines, and the number of the others."""
+    names = [
+        f"{quoted(key)} ({value.place})" if isinstance(value, Typed) and value.place else quoted(key)
+        for key, value in islice(values.items(), _LISTED_COUNT)
+    ]
+    return ", ".join(names) + (f" and {len(values) - len(names):,} more" if len(values) > len(names) else "")
 
 
 def finite(value: Any, warn: Callable[[], None]) -> Any:
@@ -126,13 +143,8 @@ def finite(value: Any, warn: Callable[[], None]) -> Any:
     return value
 
 
-def write_json(pairs: dict[str, bytes]) -> str:
-    """Return an object with one line for each key. Values that are not text are in base64."""
-    return "".join(json_in_parts(pairs))
-
-
 def json_in_parts(pairs: dict[str, bytes]) -> Iterator[str]:
-    """Yield the text of `write_json`, with one part for each key."""
+    """Yield an object with one line for each key. Values that are not text are in base64."""
     encode = json.JSONEncoder(ensure_ascii=RECODES_OUTPUT).encode
     separator = "{"
     for key, value in pairs.items():

@@ -64,7 +64,8 @@ def read_yaml(text: str, warn: Warn) -> Iterator[Entry]:
             table = document
             for outer in value.path[:-1]:
                 table = table[outer]
-            yield key, value, f"line {table.lines[value.path[-1]]}"
+            value.place = f"line {table.lines[value.path[-1]]}"
+            yield key, value, value.place
 
 
 def _refuse(mark: Any, reason: str) -> NoReturn:
