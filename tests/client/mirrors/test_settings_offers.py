@@ -3,7 +3,8 @@
 import dataclasses
 import sys
 import uuid
-from typing import Annotated, Generic, Literal, TypeVar
+from datetime import timedelta
+from typing import Annotated, Any, Generic, Literal, TypeVar
 
 import pydantic
 import pytest
@@ -11,6 +12,7 @@ from pydantic import BaseModel, Field
 from pydantic_settings import BaseSettings, JsonConfigSettingsSource
 
 from hraft.client.mirrors.settings import SettingsReader
+from hraft.client.mirrors.settings.sources import collected
 
 T = TypeVar("T")
 
@@ -127,7 +129,7 @@ def test_a_constructor_that_fails_at_an_unknown_key_does_not_stop_the_program():
 
     value, warnings = read(Model, {"port": "1", "lock": "a"})
     assert 1 == value.port
-    assert ["ignores 'web/lock', because the model fails with its unknown keys"] == warnings
+    assert ["ignores 'web/lock', because the model has no field for it, and fails with any such key"] == warnings
     assert ("web/port",) == read(Model, {"port": "x", "lock": "a"})[0].keys
 
 
@@ -149,7 +151,9 @@ def test_a_table_below_a_scalar_is_for_its_validator_or_ignored():
 
     value, warnings = read(Model, {"url/host": "a", "url/port": "1", "db/port/lock": "b"})
     assert ("a:1", 6432) == (value.url, value.db.port)
-    assert ["ignores 'web/db/port/lock', because its field refuses this table"] == warnings
+    assert ["ignores 'web/db/port/lock'", "passes 'web/url/host'", "passes 'web/url/port'"] == [
+        " ".join(each.replace(",", "").split()[:2]) for each in warnings
+    ]
 
 
 def test_an_unknown_key_does_not_change_the_model_of_a_union():
@@ -235,3 +239,91 @@ def test_unknown_keys_take_linear_work(extra, pattern):
         return calls_count(model, values | {f"tenants/{pattern.format(number)}": "null" for number in range(count)})
 
     assert work(400) < 11 * work(40)
+
+
+class Cache(BaseModel):
+    ttl: int = 5
+    host: str = "localhost"
+
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def rename(cls, data):
+        data = {name: value if isinstance(value, int) else value.strip() for name, value in data.items()}
+        if "minutes" in data:
+            data["ttl"] = int(data.pop("minutes")) * 60
+        if "server" in data:
+            data["host"] = data.pop("server")
+        return data
+
+
+@pytest.mark.parametrize("start", ["", "cache/"])
+def test_a_wrong_value_that_a_validator_reads_resets_nothing(start):
+    model = pydantic.create_model("Outer", cache=(Cache, ...)) if start else Cache
+    values = {f"{start}minutes": "1O", f"{start}server": "10", f"{start}job/lock": "a"}
+    assert (f"web/{start}minutes",) == read(model, values)[0].keys
+
+
+def test_only_the_key_at_which_a_validator_fails_is_left_out():
+    value, warnings = read(Cache, {"minutes": "2\n", "server": "10", "job/lock": "a"})
+    assert (120, "10") == (value.ttl, value.host)
+    assert ["ignores 'web/job/lock'"] == [each.partition(",")[0] for each in warnings]
+
+
+def test_a_check_of_the_whole_model_resets_no_alias_path():
+    class Pool(BaseModel):
+        host: str = Field("localhost", validation_alias=pydantic.AliasPath("db", "host"))
+        least: int = Field(1, validation_alias=pydantic.AliasPath("pool", "min"))
+
+        @pydantic.model_validator(mode="after")
+        def check(self):
+            if self.least > 10:
+                raise ValueError("too many")
+            return self
+
+    assert ("web/pool/min",) == read(Pool, {"db/host": "a", "pool/min": "20"})[0].keys
+
+
+@pytest.mark.parametrize("count", [1, 100])
+def test_an_unknown_key_that_a_validator_respells_is_ignored(count):
+    class Settings(BaseSettings):
+        page_size: int = 1
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def respell(cls, data):
+            return {name.replace("-", "_"): value for name, value in data.items()}
+
+    assert 5 == read(Settings, {"page-size": "5"} | {f"new-{number}": "a" for number in range(count)})[0].page_size
+
+
+def test_a_table_is_no_argument_for_a_class_in_a_dataclass():
+    class Token:
+        def __init__(self, text):
+            self.text = text
+
+    value, warnings = read(dataclasses.make_dataclass("Model", [("token", Token, None)]), {"token/note": "a"})
+    assert (None, ["ignores 'web/token/note', because its field takes no table"]) == (value.token, warnings)
+
+
+def test_a_name_in_another_case_is_read_as_the_library_reads_it():
+    class Settings(BaseSettings):
+        db: Db = Db(port=6432)
+        wait: timedelta = timedelta(0)
+
+    value, _ = read(Settings, {"DB/host": "a", "WAIT": "90s"})
+    if "DB" in collected(Settings, {"DB": {}}):  # In older versions, only the environment can have any case.
+        assert Settings() == value
+    else:
+        assert Settings(db=Db(host="a", port=6432), wait=90) == value
+        assert ["web/DB/hots"] == unknown(Settings, {"DB/hots": "a"})
+
+
+def test_a_check_looks_into_a_renamed_table(renamed):
+    assert ["web/database/hots"] == unknown(renamed, {"database/port": "5432", "database/hots": "a"})
+    assert [] == unknown(pydantic.create_model("Outer", cache=(Cache, ...)), {"cache/server": "localhost"})
+
+
+def test_a_key_leads_into_the_json_of_a_table_without_types():
+    model = pydantic.create_model("Model", logging=(dict[str, Any], ...))
+    values = {"logging": '{"root": {"level": "INFO", "on": false}}', "logging/root/level": "DEBUG", "logging/a/b": "c"}
+    assert {"root": {"level": "DEBUG", "on": False}, "a/b": "c"} == read(model, values)[0].logging

@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any
 
-from hraft.client.mirrors.settings.documents import Document, Knowledge, Values
+from hraft.client.mirrors.settings.documents import AS_TEXT, Document, Knowledge, Values
 from hraft.client.mirrors.settings.models import MISSING
-from hraft.client.mirrors.settings.offers import Offer
+from hraft.client.mirrors.settings.offers import Offer, by_name
 from hraft.client.mirrors.settings.paths import Path, differing_paths, folders_of
 from hraft.client.mirrors.settings.reasons import IS_MISSING, Mismatch, attempt, mismatches
 
 _IS_NEEDED = "it is missing, and a validator has changed the value that the default of its model was given; set this key, too"
-_IS_NO_TABLE = "ignores {}, because its field refuses this table"
-_MAKES_IT_FAIL = "ignores {}, because the model fails with its unknown keys"
-#: The most conversions that may find out which offers the model reads.
-_TRIALS_COUNT = 64
+_MAKES_IT_FAIL = "ignores {}, because the model has no field for it, and fails with any such key"
+#: The most conversions that may find out which offers the model reads, and the most names that are tried alone after an error.
+_TRIALS_COUNT, _SUSPECTS_COUNT = 64, 32
+#: Makes a name one that no model knows.
+_UNKNOWN = "zqxj"
 
 
 class Conversion:
@@ -27,15 +29,16 @@ class Conversion:
         knowledge: Knowledge,
         values: Values,
         second_tries: Collection[str] = (),
-        refused: Mapping[str, str] = {},
+        verdicts: Mapping[str, str] = {},
     ) -> None:
         self._model = model
-        self._refused = dict(refused)
         self.instance: Any = None
         self.wrong: list[Mismatch] = []
+        #: For errors that an offer causes, its keys.
+        self.blamed: dict[Mismatch, list[str]] = {}
         second_tries = set(second_tries)
         while True:
-            self.document = Document(knowledge, second_tries, self._refused)
+            self.document = Document(knowledge, second_tries, verdicts)
             try:
                 self.document.read(model, values)
             except Exception as error:  # From a factory of the program, or JSON that is nested too deeply.
@@ -43,10 +46,7 @@ class Conversion:
                 self.document.used.update(values)
                 self.wrong = mismatches(model, None, error)
                 return
-            refused_count = len(self._refused)
             of_members = self._convert()
-            if len(self._refused) > refused_count:
-                continue  # A default may have to take the place of a table.
             if self.wrong and self.document.offers:
                 self._convert_with_text()
             if not (again := self._next_tries(of_members) - second_tries):
@@ -54,9 +54,9 @@ class Conversion:
             second_tries |= again
         self.wrong = [*(Mismatch((key,), _IS_NEEDED) for key in self.document.needed), *self.wrong]
         if self.document.extras:
-            self._take_if_better(Conversion(model, knowledge, values, self.document.extras, self._refused))
-        if self.wrong and self.document.offers:
-            self._convert_without_offers(knowledge, values)
+            self._take_if_better(Conversion(model, knowledge, values, self.document.extras, verdicts))
+        if self.wrong and (more := self._verdicts(verdicts)):
+            self._take(Conversion(model, knowledge, values, (), {**verdicts, **more}))
 
     def _convert(self) -> list[Mismatch]:
         """Convert the document, without the offers that the library reports as extra. Return the errors of its members."""
@@ -74,16 +74,12 @@ class Conversion:
                 return of_members
 
     def _withdraw_extra(self, wrong: Iterable[Mismatch], spared: Collection[str]) -> bool:
-        """Remove the offers that are extra, and return whether there was one. Note the tables that their fields refuse."""
+        """Remove the offers that are extra, and return whether there was one."""
         offers = self.document.offers
         offers_count = len(offers)
         for mismatch in wrong:
             key = "/".join(mismatch.path)
-            if key not in offers or key in spared:
-                continue
-            if offers[key].is_field:
-                self._refused[key] = _IS_NO_TABLE
-            elif mismatch.is_extra:
+            if mismatch.is_extra and key in offers and key not in spared:
                 offers.pop(key).withdraw()
         return len(offers) < offers_count
 
@@ -94,9 +90,11 @@ class Conversion:
         keys = {key for key, folder in self.document.left_missing.items() if folder in incomplete}
         if not self.wrong or not self.document.respellable:
             return keys
-        places = {_folder(each.path) for each in self.wrong}
+        # A `BaseSettings` reports the name of the field, in whichever case the key has it.
+        places = {_folder(each.path).lower() for each in self.wrong}
         above = {folder for place in places for folder in folders_of(place)}
-        return keys | {key for key in self.document.respellable if f"{key}/" in above or not places.isdisjoint(folders_of(key))}
+        texts = ((key, key.lower()) for key in self.document.respellable)
+        return keys | {key for key, lower in texts if f"{lower}/" in above or not places.isdisjoint(folders_of(lower))}
 
     def _take_if_better(self, other: Conversion) -> None:
         """Extra values are text. Take the result with their types and tables only if the fields of the model depend on that."""
@@ -112,6 +110,7 @@ class Conversion:
 
     def _take(self, other: Conversion) -> None:
         self.document, self.instance, self.wrong = other.document, other.instance, other.wrong
+        self.blamed = other.blamed
 
     def _noise(self) -> set[Path]:
         """Return the places that differ in each instance, because a default is random, or the time."""
@@ -119,53 +118,75 @@ class Conversion:
 
     def _convert_with_text(self) -> None:
         """Take the result with text in the offers, if that is valid. The field that gets the value 5 may be a string."""
-        for is_typed in (False, True):
-            for offer in self.document.offers.values():
+        offers = [offer for offer in self.document.offers.values() if offer.typed_keys()]
+        for is_typed in (False, True) if offers else ():
+            for offer in offers:
                 offer.withdraw()
                 offer.put(is_typed)
             if not is_typed and not (result := attempt(self._model, self.document.content))[1]:
                 self.instance, self.wrong = result
                 return
 
-    def _convert_without_offers(self, knowledge: Knowledge, values: Values) -> None:
-        """Take the result without the offers of the models that fail as a whole, if that is valid.
+    def _verdicts(self, earlier: Collection[str]) -> dict[str, str]:
+        """Try each offer alone. Return those that must be text or be left out, and blame those that have a wrong value.
 
         A constructor or a validator may fail at any name that it does not know, and unknown keys must not stop a program.
+        But an offer that fails differently under an unknown name is read, and without it a setting would lose its value.
         """
-        failed = {_folder(each.path) for each in self.wrong if each.reason != IS_MISSING}
-        suspects = [key for key in self.document.offers if not failed.isdisjoint(folders_of(key))]
-        if not suspects:
-            return
-        other = Conversion(self._model, knowledge, values, (), self._refused | dict.fromkeys(suspects, _MAKES_IT_FAIL))
-        if other.wrong:
-            # A field can be missing because its old name was left out.
-            self.wrong = [each for each in other.wrong if each.reason != IS_MISSING] or [*self.wrong, *other.wrong]
-        else:
-            self._take(other)
+        offers = list(self.document.offers.values())
+        if not offers or (usual := set(self._without(offers)[1])) == set(self.wrong):
+            return {}
+
+        def errors(group: list[Offer], is_typed: bool = True) -> list[Mismatch]:
+            for offer in group:
+                offer.put(is_typed)
+            wrong = attempt(self._model, self.document.content)[1]
+            for offer in group:
+                offer.withdraw()
+            return [each for each in wrong if each not in usual and each.reason != IS_MISSING]
+
+        groups, verdicts = by_name(offers), {}
+        parts = [offer.withdraw() for offer in offers]
+        for group in (*groups[:_SUSPECTS_COUNT], [offer for rest in groups[_SUSPECTS_COUNT:] for offer in rest]):
+            if not group or not (wrong := errors(group)):
+                continue
+            if not errors(group, is_typed=False):
+                verdicts.update({offer.key: AS_TEXT for offer in group if offer.key not in earlier})
+            elif _reasons(errors([offer.renamed(_UNKNOWN) for offer in group])) == _reasons(wrong):
+                verdicts.update({offer.key: _MAKES_IT_FAIL for offer in group})
+            else:
+                self._blame(wrong, group)
+        _restore(offers, parts)
+        return verdicts
+
+    def _blame(self, wrong: Iterable[Mismatch], offers: Iterable[Offer]) -> None:
+        """Note for each error the offers of the nearest model at or above its place, or else all of them."""
+        keys: dict[str, list[str]] = {}
+        for offer in offers:
+            keys.setdefault(offer.key.removesuffix(offer.name), []).extend(offer.keys)
+        every = [key for some in keys.values() for key in some]
+        for mismatch in wrong:
+            nearest = next((keys[folder] for folder in folders_of(_folder(mismatch.path)) if folder in keys), every)
+            self.blamed.setdefault(mismatch, nearest)
 
     def _without(self, offers: Sequence[Offer]) -> tuple[Any, list[Mismatch]]:
         parts = [offer.withdraw() for offer in offers]
         try:
             return attempt(self._model, self.document.content)
         finally:
-            for offer, part in zip(offers, parts, strict=True):
-                if part is not MISSING:
-                    offer.table[offer.name] = part
+            _restore(offers, parts)
 
-    def read_among(self, offers: Iterable[Offer]) -> list[Offer]:
-        """Return the offers that make a difference to the result. One name in all instances of a model has one answer."""
-        groups: dict[tuple[int, str], list[Offer]] = {}
-        for offer in offers:
-            groups.setdefault((id(offer.model), offer.name), []).append(offer)
-        pending, read, noise = [list(groups.values())] if groups else [], list[Offer](), None
-        # The errors of the document itself. `wrong` may be those of another one.
-        usual = set(self._without([])[1] if self.wrong and groups else ())
+    def read_among(self, offers: Iterable[Offer], is_thorough: bool = False) -> list[Offer]:
+        """Return the offers that make a difference to the result. `is_thorough` is as for `differing_paths`."""
+        groups = by_name(offers)
+        pending, read, noise = [groups] if groups else [], list[Offer](), None
+        usual = {each for each in self.wrong if each.reason != _IS_NEEDED}
         for _ in range(_TRIALS_COUNT):
             if not pending:
                 break
             tried = pending.pop()
             instance, wrong = self._without([offer for group in tried for offer in group])
-            differences = differing_paths(self.instance, instance)
+            differences = differing_paths(self.instance, instance, is_thorough)
             if differences and noise is None:
                 noise = self._noise()
             if set(wrong) == usual and differences <= (noise or set()):
@@ -175,6 +196,16 @@ class Conversion:
             else:
                 pending += tried[: len(tried) // 2], tried[len(tried) // 2 :]
         return [*read, *(offer for tried in pending for group in tried for offer in group)]
+
+
+def _restore(offers: Iterable[Offer], parts: Iterable[object]) -> None:
+    for offer, part in zip(offers, parts, strict=True):
+        if part is not MISSING:
+            offer.table[offer.name] = part
+
+
+def _reasons(wrong: Iterable[Mismatch]) -> set[str]:
+    return {re.sub(_UNKNOWN, "", each.reason, flags=re.IGNORECASE) for each in wrong}
 
 
 def _folder(path: Path) -> str:

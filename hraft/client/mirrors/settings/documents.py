@@ -12,6 +12,7 @@ from hraft.client.mirrors.settings.models import (
     MISSING,
     Field,
     OwnDocument,
+    alternatives,
     arguments_of,
     class_of,
     computed_names,
@@ -36,6 +37,10 @@ from hraft.client.mirrors.settings.spellings import Fraction, Spelling, choices_
 
 Values = Mapping[str, bytes]
 
+#: The verdict for an offer whose numbers, truth values and null stay text.
+AS_TEXT = "text"
+_IS_NO_TABLE = "ignores {}, because its field takes no table"
+_IS_TABLE = "passes {} in a table to a field whose type is none, so its validator decides what that means"
 _IS_COMPUTED = "ignores {}, because its field has init=False in a dataclass"
 _IS_OPTION = "ignores {}, because that name is an option of BaseSettings"
 _AFTER_DEFAULT = "passes {} to the model, where the default instance may take precedence over it"
@@ -48,7 +53,8 @@ class Knowledge:
         # By identity, because `int | str` equals `str | int`, and some annotations cannot be hashed.
         self._spellings: dict[int, tuple[Any, Spelling]] = {}
         self._names: dict[int, tuple[Any, tuple[frozenset[str], tuple[str, ...]]]] = {}
-        self._defaults: dict[int, tuple[Field, object]] = {}
+        self._defaults: dict[tuple[int, int, int], tuple[Field, object]] = {}
+        self._variants: dict[tuple[type, str], bool] = {}
         self._arguments: dict[tuple[int, type], tuple[object, dict[str, object]]] = {}
 
     def spelling(self, annotation: Any) -> Spelling:
@@ -66,13 +72,27 @@ class Knowledge:
 
     def default(self, field: Field) -> object:
         """Return the default of a field, or MISSING if it has none, or one that sets nothing."""
-        if id(field) not in self._defaults:
+        identity = id(field.default), id(field.default_factory), id(field.annotation)
+        if identity not in self._defaults:
             default, factory = field.default, field.default_factory
             if factory is not None and self.spelling(field.annotation).containers != [factory]:
                 with suppress(TypeError):  # A factory of pydantic may need the other fields.
                     default = factory()
-            self._defaults[id(field)] = field, default
-        return self._defaults[id(field)][1]
+            self._defaults[identity] = field, default
+        return self._defaults[identity][1]
+
+    def variants(self, model: Any, values: Values) -> dict[str, list[str]]:
+        """Return the names of keys that a `BaseSettings` takes for a field in spite of their case, by its attribute."""
+        attributes = {name.lower(): field.attribute for field in fields_of(model) for name in field.names}
+        found: dict[str, list[str]] = {}
+        for name in sorted({key.partition("/")[0] for key in values} - self.names(model)[0]):
+            if name.lower() in attributes:
+                if (model, name) not in self._variants:
+                    arrived = collected(model, {name: ""})
+                    self._variants[model, name] = bool(arrived) and name not in arrived
+                if self._variants[model, name]:
+                    found.setdefault(attributes[name.lower()], []).append(name)
+        return found
 
     def arguments(self, default: object, model: type) -> dict[str, object]:
         if (id(default), model) not in self._arguments:
@@ -108,12 +128,12 @@ class Document:
     """The document of a model, and what was noticed on the way. Names of keys are without the prefix of the mirror.
 
     Unless their key is in `second_tries`, a validator gets durations, times and extra values as text, and a required model
-    without keys is missing. `refused` has the offers that are left out, each with its remark.
+    without keys is missing. `verdicts` has AS_TEXT for an offer, or the remark with which it is left out.
     """
 
-    def __init__(self, knowledge: Knowledge, second_tries: Collection[str], refused: Mapping[str, str]) -> None:
+    def __init__(self, knowledge: Knowledge, second_tries: Collection[str], verdicts: Mapping[str, str]) -> None:
         self._knowledge = knowledge
-        self._second_tries, self._refused = second_tries, refused
+        self._second_tries, self._verdicts = second_tries, verdicts
         #: The results of `_tried`. Trials share them, or each level of nested unions would multiply the work.
         self._choices: dict[tuple[int, str, type, str], tuple[Any, set[str]]] = {}
         self.content: object = None
@@ -214,7 +234,7 @@ class Document:
         default = place.default()
         trials = []
         for container in sorted(containers, key=lambda kind: kind is not type(default)):
-            trial = Document(self._knowledge, self._second_tries, self._refused)
+            trial = Document(self._knowledge, self._second_tries, self._verdicts)
             trial._choices = self._choices
             trial.content = trial._below(container, folder, values, place._replace(default=lambda: MISSING), given)
             trials.append((container, trial))
@@ -273,14 +293,21 @@ class Document:
                 groups.setdefault(name, {}).update({rest: value} if slash else {})
             if "/" in key and (spelling.is_any or (spelling.containers and len(spelling.kinds) > len(spelling.containers))):
                 self.undecided.add(folder + key)
+        tables = {name for name, item in document.items() if name and isinstance(item, dict)} if spelling.is_any else ()
         for name, below in groups.items():
             item = self._value(spelling, _Place(folder + name, place.is_in_pydantic, place.may_rename), values.get(name), below)
-            if item is not MISSING:
-                document[name] = item
+            if item is MISSING:
+                continue
+            # A name with slashes leads into a table that the JSON of the mapping has.
+            table, path = document, name.split("/") if name.partition("/")[0] in tables and name not in document else [name]
+            while len(path) > 1 and "/".join(path) not in table and isinstance(inner := table.setdefault(path[0], {}), dict):
+                table, path = inner, path[1:]
+            table["/".join(path)] = item
 
     def _model(self, model: Any, folder: str, values: Values, place: _Place, document: dict[str, object]) -> dict[str, object]:
         is_in_pydantic = place.is_in_pydantic or is_pydantic(model)
-        place = place._replace(may_rename=True) if may_rename(model) else place
+        if is_in_pydantic != place.is_in_pydantic or may_rename(model):
+            place = place._replace(is_in_pydantic=is_in_pydantic, may_rename=place.may_rename or may_rename(model))
         self.models[folder], has_sources = model, is_settings(model)
         if (tag := tag_of(model)) is not None and tag[0] not in document:
             document[tag[0]] = Spelling(Literal[tag[1]]).read(values[tag[0]]) if tag[0] in values else tag[1]
@@ -289,8 +316,13 @@ class Document:
         arguments = self._knowledge.arguments(default, model) if is_model(model) and isinstance(default, class_of(model)) else {}
         fields: Sequence[Field] = fields_of(model)
         of_sources: Callable[[], dict[str, Any]] = dict
-        offered = self._offer(model, folder, values, place, document)
-        may_be_renamed = bool(offered) and (place.may_rename or has_sources)
+        others, variants = values, self._knowledge.variants(model, values) if has_sources else {}
+        if variants:
+            fields = [field._replace(names=(*field.names, *variants.get(field.attribute, ()))) for field in fields]
+            names = {name for some in variants.values() for name in some}
+            others = {key: value for key, value in values.items() if key.partition("/")[0] not in names}
+        offered = self._offer(model, folder, others, place, document)
+        may_be_renamed = bool(offered) and place.may_rename
         if has_sources:
             # Plain values come first, because a source may depend on them, for example to choose its file.
             fields = sorted(fields, key=lambda field: bool(self._knowledge.spelling(field.annotation).containers))
@@ -337,8 +369,6 @@ class Document:
                     self.left_missing[inner.key] = folder
                     continue
                 document[first] = self._below(spelling.kinds[0], f"{inner.key}/", {}, inner)  # Its fields may have defaults.
-        for name in [name for name in document if name in offered] if has_sources else ():
-            document[name] = document.pop(name)  # Of two names that differ in case, a `BaseSettings` takes the first.
         return document
 
     def _offer(self, model: Any, folder: str, values: Values, place: _Place, document: dict[str, object]) -> set[str]:
@@ -353,8 +383,10 @@ class Document:
                 continue
             if name in options_of(model):
                 self.remarks[folder + key] = _IS_OPTION
-            elif folder + name in self._refused:
-                self.remarks[folder + key] = self._refused[folder + name]
+            elif (verdict := self._verdicts.get(folder + name, AS_TEXT)) != AS_TEXT:
+                self.remarks[folder + key] = verdict
+            elif name in declared and not place.is_in_pydantic and not _has_attrs_class(model, name):
+                self.remarks[folder + key] = _IS_NO_TABLE  # It would be hraft that calls a class with it, and not msgspec.
             elif allows_extra and name not in declared and folder + name not in self._second_tries:
                 extra[key] = value
                 self._used_as_extra.add(folder + key)
@@ -362,11 +394,13 @@ class Document:
                     self.extras.add(folder + name)
             elif name in declared or not forbids_unknown_fields(model):
                 groups.setdefault(name, {})[key[len(name) :]] = value
+                if name in declared and place.is_in_pydantic:
+                    self.remarks[folder + key] = _IS_TABLE
             if name in computed_names(model):
                 self.remarks[folder + key] = _IS_COMPUTED
         for name, group in groups.items():
             offer = self.offers[folder + name] = Offer(model, document, name, folder + name, group, name in declared)
-            offer.put()
+            offer.put(is_typed=folder + name not in self._verdicts)
         if allows_extra:
             self._entries(self._knowledge.spelling(Any), folder, extra, place, document)
         return {*groups, *extra}
@@ -423,6 +457,11 @@ def _item_annotations(kind: Any, items_count: int) -> Sequence[Any]:
     if is_class(get_origin(kind) or kind, tuple) and Ellipsis not in arguments:
         return arguments if len(arguments) == items_count else [Any] * items_count
     return [arguments[0] if arguments else Any] * items_count
+
+
+def _has_attrs_class(model: Any, name: str) -> bool:
+    annotations = (field.annotation for field in fields_of(model) if name in field.names)
+    return any(hasattr(kind, "__attrs_attrs__") for annotation in annotations for kind in alternatives(annotation))
 
 
 def _takes_null_for_model(spelling: Spelling) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -26,6 +26,8 @@ class Offer(NamedTuple):
     values: Mapping[str, bytes]
     #: Whether `name` is a field, whose annotation allows no table.
     is_field: bool = False
+    #: For a part of another offer, the names that lead to `table`.
+    within: tuple[str, ...] = ()
 
     @property
     def keys(self) -> list[str]:
@@ -35,6 +37,20 @@ class Offer(NamedTuple):
         """Return the keys whose values are in the document as something other than text."""
         found = {rest: value_at(self.table, (self.name, *rest.split("/")[1:])) for rest in self.values}
         return [self.key + rest for rest, value in found.items() if not isinstance(value, str)]
+
+    def renamed(self, suffix: str) -> Offer:
+        """Return the same values with a suffix for each name that is no field."""
+        values = {"".join(f"/{name}{suffix}" for name in rest.split("/")[1:]): value for rest, value in self.values.items()}
+        return self._replace(name=self.name if self.is_field else self.name + suffix, values=values)
+
+    def leaves(self) -> list[Offer]:
+        """Return an offer for each key in the table of this one."""
+        found = []
+        for rest, value in self.values.items():
+            *within, name = self.name, *rest.split("/")[1:]
+            if within and isinstance(table := value_at(self.table, tuple(within)), dict):
+                found.append(Offer(self.model, table, name, self.key + rest, {"": value}, within=tuple(within)))
+        return found
 
     def put(self, is_typed: bool = True) -> None:
         """Add the part to the document. Without `is_typed`, numbers, truth values and null stay text."""
@@ -55,16 +71,25 @@ class Offer(NamedTuple):
         return self.table.pop(self.name, MISSING)
 
 
+def by_name(offers: Iterable[Offer]) -> list[list[Offer]]:
+    """Group the offers that have the same name in the instances of one model, so that one trial covers all of them."""
+    groups: dict[object, list[Offer]] = {}
+    for offer in offers:
+        groups.setdefault((id(offer.model), offer.within, offer.name), []).append(offer)
+    return list(groups.values())
+
+
 def _guessed(value: bytes, is_typed: bool) -> object:
     """Return what a file most likely had, if `hraft import` has written this value."""
     try:
         text = value.decode()
     except UnicodeDecodeError:
         return value
-    is_structure = text.startswith(("[", "{"))
-    if is_structure or (is_typed and _SCALAR.fullmatch(text)):
+    plain = text.lstrip("\ufeff").strip()
+    is_structure = plain.startswith(("[", "{"))
+    if is_structure or (is_typed and _SCALAR.fullmatch(plain)):
         with suppress(ValueError, RecursionError):
-            found = json.loads(text)
-            if is_structure or json.dumps(found) == text:  # 1.10 can be a version.
+            found = json.loads(plain)
+            if is_structure or json.dumps(found) == plain:  # 1.10 can be a version.
                 return found
     return text

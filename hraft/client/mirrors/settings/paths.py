@@ -42,16 +42,25 @@ def field_at(instance: object, path: Path) -> object:
     return instance
 
 
-def differing_paths(one: object, other: object, path: Path = ()) -> set[Path]:
-    """Return the places where two instances differ, or have other fields that were given. Extra values do not count."""
-    with suppress(Exception):  # The comparison of a program's class may fail.
-        if is_same(one, other) and getattr(one, "model_fields_set", None) == getattr(other, "model_fields_set", None):
-            return set()
-    parts, other_parts = _parts(one), _parts(other)
+def differing_paths(one: object, other: object, is_thorough: bool = False, path: Path = ()) -> set[Path]:
+    """Return the places where two instances differ. Extra values do not count.
+
+    With `is_thorough`, it also counts in equal instances which fields were given, and that takes much longer.
+    """
+    parts = _parts(one)
+    if parts is None or not is_thorough:
+        with suppress(Exception):  # The comparison of a program's class may fail.
+            if is_same(one, other) and getattr(one, "model_fields_set", None) == getattr(other, "model_fields_set", None):
+                return set()
+    other_parts = _parts(other)
     if type(one) is not type(other) or parts is None or other_parts is None:
         return {path}
     names = parts.keys() | other_parts.keys()
-    return {place for name in names for place in differing_paths(parts.get(name), other_parts.get(name), (*path, str(name)))}
+    return {
+        place
+        for name in names
+        for place in differing_paths(parts.get(name), other_parts.get(name), is_thorough, (*path, str(name)))
+    }
 
 
 def _parts(value: Any) -> Mapping[Any, object] | None:

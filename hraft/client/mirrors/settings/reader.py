@@ -86,11 +86,13 @@ class SettingsReader(Generic[Model]):
         errors: dict[tuple[str, ...], InvalidSettings] = {}
         index = KeyIndex(values)
         for mismatch in wrong:
-            error = self._error(None, mismatch, index)
+            error = self._error(conversion, mismatch, index)
             errors.setdefault(error.keys, error)
-        read = conversion.read_among([*document.offers.values(), *document.offers_in_json])
+        read = conversion.read_among([*document.offers.values(), *document.offers_in_json], is_thorough=True)
+        leaves = [leaf for offer in read for leaf in offer.leaves()]
+        unread = {leaf.key for leaf in leaves}.difference(leaf.key for leaf in conversion.read_among(leaves, is_thorough=True))
         read += (offer for offer in document.offers.values() if pydantic_config(offer.model).get("extra") == "allow")
-        ignored = self._unused(document, values).difference(*(offer.keys for offer in read))
+        ignored = self._unused(document, values).difference(*(offer.keys for offer in read)) | unread
         unknown = {name: _nearest(document, name, _SUGGESTION_RATIO) for name in ignored}
         read_places = {offer.key for offer in read}
         for offer in document.offers_in_json:
@@ -158,14 +160,12 @@ class SettingsReader(Generic[Model]):
         return "/".join(names)
 
     def _error(
-        self, conversion: Conversion | None, mismatch: Mismatch, index: KeyIndex, changed: Collection[str] | None = None
+        self, conversion: Conversion, mismatch: Mismatch, index: KeyIndex, changed: Collection[str] | None = None
     ) -> InvalidSettings:
-        """With `conversion`, a wrong field without a key is blamed on the keys that the model reads under other names."""
         reason, suspects = mismatch.reason, _suspects(mismatch, index, changed)
-        if conversion is not None and reason != IS_MISSING and suspects[0] not in index.values:
-            folders = folders_of(suspects[0])
-            offers = (offer for offer in conversion.document.offers.values() if offer.key.removesuffix(offer.name) in folders)
-            suspects = sorted(key for offer in conversion.read_among(offers) for key in offer.keys) or suspects
+        if mismatch in conversion.blamed:
+            blamed = conversion.blamed[mismatch]
+            suspects = [key for key in suspects if key in blamed] or sorted(blamed)
         if mismatch.may_show_values:
             reason = index.without_values(reason, {*suspects, *_suspects(mismatch, index)})
         return InvalidSettings(tuple(self._prefix + name for name in suspects), reason)
