@@ -183,6 +183,12 @@ class Switches(Box[dict[str, bool]]):
     label: Box[str] | None = None
 
 
+def test_an_extra_name_in_the_table_of_an_alias_path_is_ignored():
+    inner = pydantic.create_model("Inner", __config__={"extra": "forbid"}, port=(int, 1))
+    model = pydantic.create_model("Model", db=(inner, Field(validation_alias=pydantic.AliasPath("outer", "db"))))
+    assert inner(port=2) == read(model, {"outer/db/port": "2", "outer/db/new/a": "b"})[0].db
+
+
 def test_generic_dataclasses():
     assert Switches({"a": True}, Box(" 1")) == read(Switches, {"item/a": "on", "label/item": " 1"})[0]
 

@@ -75,13 +75,23 @@ class Conversion:
 
     def _withdraw_extra(self, wrong: Iterable[Mismatch], spared: Collection[str]) -> bool:
         """Remove the offers that are extra, and return whether there was one."""
-        offers = self.document.offers
-        offers_count = len(offers)
-        for mismatch in wrong:
-            key = "/".join(mismatch.path)
-            if mismatch.is_extra and key in offers and key not in spared:
+        offers, has_changed = self.document.offers, False
+        within: dict[str, set[str]] = {}
+        for key in ["/".join(each.path) for each in wrong if each.is_extra]:
+            if key in offers and key not in spared:
                 offers.pop(key).withdraw()
-        return len(offers) < offers_count
+                has_changed = True
+            elif outer := next((folder[:-1] for folder in folders_of(key) if folder and folder[:-1] in offers), None):
+                within.setdefault(outer, set()).add(f"{key[len(outer) :]}/")
+        for key, parts in within.items():
+            if (offer := offers.get(key)) is None:
+                continue
+            values = {rest: value for rest, value in offer.values.items() if parts.isdisjoint(folders_of(f"{rest}/"))}
+            if len(values) < len(offer.values):
+                offers[key], has_changed = offer._replace(values=values), True
+                offer.withdraw()
+                offers[key].put()
+        return has_changed
 
     def _next_tries(self, of_members: Iterable[Mismatch]) -> set[str]:
         """Return the keys whose second try may mend what is wrong."""

@@ -14,6 +14,7 @@ from hraft.client.mirrors.settings.models import (
     OwnDocument,
     alternatives,
     arguments_of,
+    as_pydantic,
     class_of,
     computed_names,
     fields_of,
@@ -197,10 +198,10 @@ class Document:
             for field in fields_of(container):
                 if get_origin(field.annotation) is Literal and document.keys().isdisjoint(field.names):
                     document[field.names[0]] = getattr(default, field.attribute)
-        if len(containers) > 1 and is_pydantic(container) and len(self.offers) > offers_count:
+        if len(containers) > 1 and len(self.offers) > offers_count and (member := _of_pydantic(container, place)):
             offers = list(islice(reversed(self.offers), len(self.offers) - offers_count))
             has_rival = place.may_rename or any(map(may_rename, containers))
-            self.members.append(Member(container, document, place.key, offers, has_rival))
+            self.members.append(Member(member, document, place.key, offers, has_rival))
         return document
 
     def _note(self, spelling: Spelling, key: str, own: bytes, found: object) -> None:
@@ -244,12 +245,14 @@ class Document:
         is_undecided = any(trial._reading() != reading for _, trial in tied)
         if is_undecided:  # A model that refuses the values must not decide how they are read.
             tied.sort(key=lambda each: each[1] is not best)
-            chosen = next((container for container, trial in tied if not trial._is_refused_by(container)), chosen)
+            chosen = next(
+                (container for container, trial in tied if not trial._is_refused_by(_of_pydantic(container, place))), chosen
+            )
         # If pydantic cannot read a duration as it is spelled, it takes another model in place of reporting that.
         return chosen, best.used if is_undecided else best.respellable
 
     def _is_refused_by(self, model: Any) -> bool:
-        if not is_pydantic(model) or self.respellable or self.left_missing:
+        if model is None or self.respellable or self.left_missing:
             return False
         return not all(each.is_extra for each in attempt(model, self.content)[1])
 
@@ -457,6 +460,11 @@ def _item_annotations(kind: Any, items_count: int) -> Sequence[Any]:
     if is_class(get_origin(kind) or kind, tuple) and Ellipsis not in arguments:
         return arguments if len(arguments) == items_count else [Any] * items_count
     return [arguments[0] if arguments else Any] * items_count
+
+
+def _of_pydantic(container: Any, place: _Place) -> Any:
+    """Return a member of a union as pydantic converts it alone, or None."""
+    return as_pydantic(container) if has_fields(container) and (place.is_in_pydantic or is_pydantic(container)) else None
 
 
 def _has_attrs_class(model: Any, name: str) -> bool:

@@ -185,6 +185,8 @@ def may_rename(model: Any) -> bool:
         if code is not None and str(getattr(code, "__module__", "")).partition(".")[0] not in ("pydantic", "pydantic_settings"):
             return True
         alias = part.get("validation_alias")  # A name, a path, or a list of paths.
+        if alias is not None and part.get("type") == "dataclass-field":  # `fields_of` cannot see it in a plain dataclass.
+            return True
         if isinstance(alias, list) and any(len(path) > 1 for path in (alias if isinstance(alias[0], list) else [alias])):
             return True
         parts += _inner_schemas(part)
@@ -288,6 +290,18 @@ def _construct(kind: Any, given: Any) -> object:
         except re.error as error:
             raise ValueError("expected a regular expression") from error
     return _validated(kind, given) if is_pydantic(kind) else kind(given)
+
+
+@lru_cache(_MODELS_COUNT)
+def as_pydantic(model: Any) -> Any:
+    """Return what `convert` takes for a model within a pydantic model, where pydantic converts dataclasses, too; or None."""
+    if is_pydantic(model):
+        return model
+    with suppress(Exception):  # It may need the configuration of the model around it.
+        return type(
+            class_of(model).__name__, (), {"__pydantic_validator__": sys.modules["pydantic"].TypeAdapter(model).validator}
+        )
+    return None
 
 
 def _validated(model: Any, document: object) -> Any:
