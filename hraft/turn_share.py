@@ -16,7 +16,9 @@ RENEWALS_TURN_SECONDS: Final = 0.02
 REQUESTS_TURN_SECONDS: Final = 0.01
 TLS_TURN_SECONDS: Final = 0.01
 APPLY_TURN_SECONDS: Final = 0.005
-WATCH_TURN_SECONDS: Final = 0.005
+#: For new changes, and for watchers that lag behind.
+WATCH_TURN_SECONDS: Final = 0.01
+CATCH_UP_TURN_SECONDS: Final = 0.005
 #: For a single client, or a single large response.
 SLICE_SECONDS: Final = 0.002
 

@@ -20,8 +20,8 @@ from typing import Annotated, Any, Final, TypeAlias, TypeVar, Union, cast, get_a
 import msgspec
 from msgspec import Struct, field
 
-from hraft.http.turns import Steps, in_turn
 from hraft.kv.json_input import check_names, object_of
+from hraft.long_work import Steps, in_turn
 from hraft.web.bodies import STEP_BYTES, STEP_RECORDS_COUNT
 
 Int64: TypeAlias = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]

@@ -16,7 +16,7 @@ import msgspec
 from msgspec import Struct
 
 from hraft.etcd.messages import KeyValue, RangeResponse, ResponseHeader, ResponseTooLarge
-from hraft.http.turns import Steps, in_turn
+from hraft.long_work import Steps, in_turn
 from hraft.web.bodies import STEP_BYTES, STEP_RECORDS_COUNT
 
 _NUMBERS: Final = {("Compare", "range_end"): 64, ("WatchResponse", "events"): 11}

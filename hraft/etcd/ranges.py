@@ -22,7 +22,6 @@ from hraft.etcd.messages import (
     SortOrder,
     SortTarget,
 )
-from hraft.http.turns import Steps
 from hraft.kv.commands import (
     TO_THE_LAST,
 )
@@ -31,6 +30,7 @@ from hraft.kv.results import (
     DeleteDone,
 )
 from hraft.kv.store import KeyValueStore
+from hraft.long_work import Steps
 from hraft.web.bodies import STEP_RECORDS_COUNT
 
 #: Keys that are sorted in one step.

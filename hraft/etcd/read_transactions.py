@@ -22,8 +22,8 @@ from hraft.etcd.messages import (
 )
 from hraft.etcd.ranges import Found, found_in, key_value, shaped
 from hraft.http.memory import CONNECTIONS_BYTES
-from hraft.http.turns import Steps
 from hraft.kv.store import KeyValueStore
+from hraft.long_work import Steps
 from hraft.web.bodies import STEP_RECORDS_COUNT
 
 _RELATIONS: Final = {CompareResult.EQUAL: eq, CompareResult.GREATER: gt, CompareResult.LESS: lt, CompareResult.NOT_EQUAL: ne}

@@ -68,7 +68,6 @@ from hraft.etcd.transactions import NO_LEASE, delete_of, plan_of, put_of
 from hraft.etcd.writes import applied_write
 from hraft.http.messages import Request, Response
 from hraft.http.problems import Problem
-from hraft.http.turns import Steps
 from hraft.kv.commands import (
     Compact,
     GrantLease,
@@ -87,6 +86,7 @@ from hraft.kv.results import (
     Written,
 )
 from hraft.kv.store import KeyValueStore
+from hraft.long_work import Steps
 from hraft.member_names import name_of
 from hraft.net.addresses import url_of
 from hraft.node import NodeService

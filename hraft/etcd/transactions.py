@@ -32,7 +32,6 @@ from hraft.etcd.messages import (
 from hraft.etcd.ranges import Found, bounds, deleted_of, first_count, found_in, previous_of, shaped
 from hraft.etcd.read_transactions import ReadTransaction, simple_operations
 from hraft.etcd.writes import applied_write
-from hraft.http.turns import Steps
 from hraft.kv import commands
 from hraft.kv.commands import (
     DeleteRange,
@@ -50,6 +49,7 @@ from hraft.kv.results import (
     TransactionDone,
 )
 from hraft.kv.store import KeyValueStore
+from hraft.long_work import Steps
 from hraft.web.bodies import STEP_RECORDS_COUNT
 from hraft.web.permissions import touches_of
 from hraft.web.plans import LINEARIZABLE, LOCAL, Plan, Read, Then

@@ -4,15 +4,14 @@ With many clients, a turn has three passes: receive all requests, answer them, a
 Python finds little of its code in the caches of the processor, so it is faster to have none between two requests.
 
 Small requests stop when they have used up their share, and continue in the next turns, in order. Expensive responses, such as
-large pages, are rendered in slices: one slice per turn, and one response after the other. So they delay each other, but not small
-requests.
+large pages, are rendered in steps (`hraft.long_work`). So they delay each other, but not small requests.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Generator
-from typing import Any, Final, TypeAlias, TypeVar, cast
+from collections.abc import Callable
+from typing import Any, Final, TypeVar
 
 from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
@@ -20,39 +19,18 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from hraft import limits
 from hraft.errors import ProposalDropped
 from hraft.http.messages import Request
+from hraft.long_work import LongWork
 from hraft.turn_share import RENEWALS_TURN_SECONDS, REQUESTS_TURN_SECONDS, SLICE_SECONDS, DeferredCall, TurnShare
 
 #: A single client has no others to wait for, and waiting costs a fifth of a read. So after a turn with one response, the next
 #: ones are sent immediately: twice as many after each such turn, up to this limit.
 IMMEDIATE_COUNT: Final = 32
-#: Steps of an expensive response that may run before its turn.
-IMMEDIATE_STEPS_COUNT: Final = 2
 #: After a turn with this many responses, all requests of a turn are received before the first one is answered.
 BATCH_COUNT: Final = 4
 #: How long a regular renewal waits for others on a node with many clients.
 GATHER_SECONDS: Final = 0.05
 
 T = TypeVar("T")
-#: Yields between steps that take a millisecond at most, and returns the result.
-Steps: TypeAlias = Generator[None, None, T]
-
-
-def at_once(steps: Steps[T]) -> T:
-    """Run all steps now, and return their result."""
-    try:
-        while True:
-            next(steps)
-    except StopIteration as stop:
-        return cast(T, stop.value)
-
-
-def in_turn() -> Steps[None]:
-    """Use up the steps that may run before the turn of a response.
-
-    Do this before a step with a large result. Otherwise all waiting responses would hold one, which no budget counts.
-    """
-    for _ in range(IMMEDIATE_STEPS_COUNT):
-        yield
 
 
 class Scheduler(TurnShare):
@@ -60,17 +38,14 @@ class Scheduler(TurnShare):
 
     def __init__(self, clock: IReactorTime, limit_seconds: float = REQUESTS_TURN_SECONDS) -> None:
         super().__init__(clock, limit_seconds)
-        #: Time that the first steps of responses have used in this turn, in `run`.
-        self._run_seconds = 0.0
-        self._renderings: dict[_Rendering, None] = {}
+        #: For expensive responses.
+        self.long_work = LongWork(clock, SLICE_SECONDS, REQUESTS_TURN_SECONDS)
         #: What the next turn will send.
         self._unsent: deque[Callable[[], object]] = deque()
         #: Number of responses that are sent immediately, and what it was after the last turn.
         self.immediate_count = self._last_immediate_count = 0
         #: Whether connections should answer new requests `later`, together with those of the other clients.
         self.is_batching = False
-
-    # --- small requests --------------------------------------------------------------------------
 
     def send(self, send: Callable[[], object]) -> None:
         """Send a response together with the others of this turn. The connection may be closed meanwhile."""
@@ -89,51 +64,10 @@ class Scheduler(TurnShare):
             unsent.popleft()()
         return count
 
-    # --- expensive responses ---------------------------------------------------------------------
-
-    def run(self, steps: Steps[T]) -> T | Deferred[T]:
-        """Run steps that are few in most responses: the first ones now, and if there are more, the others as in `render`.
-
-        One event, such as a heartbeat response, can answer many requests. Those for which no time is left in this turn wait.
-        """
-        if self._run_seconds > REQUESTS_TURN_SECONDS:
-            return self.render(steps)
-        began_seconds = self.clock.seconds()
-        try:
-            for _ in range(IMMEDIATE_STEPS_COUNT):
-                next(steps)
-        except StopIteration as stop:
-            return cast(T, stop.value)
-        finally:
-            self._run_seconds += self.clock.seconds() - began_seconds
-            if self._run_seconds > REQUESTS_TURN_SECONDS:
-                self._wake()
-        return self.render(steps)
-
-    def render(self, steps: Steps[T]) -> Deferred[T]:
-        """Run these steps after all earlier renderings, one slice per turn. Cancelling the Deferred stops them."""
-        rendering = _Rendering(self, steps)
-        self._renderings[rendering] = None
-        self._wake()
-        return rendering.result
-
-    @property
-    def renderings_count(self) -> int:
-        """Return the number of incomplete renderings."""
-        return len(self._renderings)
-
-    def stop_rendering(self, rendering: _Rendering) -> None:
-        """Run no more steps of a rendering."""
-        self._renderings.pop(rendering, None)
-        self._stop_timer_if_idle()
-
-    # --- turns -----------------------------------------------------------------------------------
-
     def _has_work(self) -> bool:
-        return bool(self._unsent or self._waiting or self._renderings)
+        return bool(self._unsent or self._waiting)
 
     def _work(self) -> None:
-        self._run_seconds = 0.0
         sent_count = self._send_all()
         if self._waiting:
             super()._work()
@@ -142,18 +76,6 @@ class Scheduler(TurnShare):
             count = min(max(2, 2 * self._last_immediate_count), IMMEDIATE_COUNT) if sent_count == 1 else 0
             self.immediate_count = self._last_immediate_count = count
             self.is_batching = sent_count >= BATCH_COUNT
-        if self._renderings:
-            self._render_slice()
-
-    def _render_slice(self) -> None:
-        clock = self.clock
-        until_seconds = clock.seconds() + SLICE_SECONDS
-        for rendering in list(self._renderings):
-            if not rendering.run(lambda: clock.seconds() >= until_seconds):
-                break
-            self._renderings.pop(rendering, None)
-            if clock.seconds() >= until_seconds:
-                break
 
 
 class Renewals(Scheduler):
@@ -187,33 +109,6 @@ class Renewals(Scheduler):
         if not self._gathered:
             self.release()
         super().cancel(call)
-
-
-class _Rendering:
-    """An expensive response that is being rendered."""
-
-    def __init__(self, scheduler: Scheduler, steps: Steps[Any]) -> None:
-        self._scheduler = scheduler
-        self._steps = steps
-        self.result: Deferred[Any] = Deferred(self._cancelled)
-
-    def run(self, is_over: Callable[[], bool]) -> bool:
-        """Run steps until the time is over or the result is complete. Return whether it is complete."""
-        try:
-            next(self._steps)
-            while not is_over():
-                next(self._steps)
-        except StopIteration as stop:
-            self.result.callback(stop.value)
-        except Exception:
-            self.result.errback()
-        else:
-            return False
-        return True
-
-    def _cancelled(self, _: Deferred[Any]) -> None:
-        self._steps.close()
-        self._scheduler.stop_rendering(self)
 
 
 # --- large requests ---------------------------------------------------------------------------------

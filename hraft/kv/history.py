@@ -56,8 +56,13 @@ class History:
     ) -> None:
         #: The history contains all changes after this revision.
         self.oldest_revision = oldest_revision
-        #: `changes_after` returns all changes after this revision, which may be lower. Unlike the rest, it is not replicated.
-        self.kept_revision = oldest_revision
+        #: The revision before the first event in the list, which may be lower. Unlike the rest, it is not replicated.
+        self._kept_revision = oldest_revision
+        #: The last revision that the watchers have received, if there are any. See `hold`.
+        self._held_revision: int | None = None
+        #: The events after `_overflow_revision` that a revision above the limits has pushed out, including its own.
+        self._overflow: list[Event] = []
+        self._overflow_revision = 0
         #: Whether `compact` was called, which `oldest_revision` does not show for revision 0. It is not part of a snapshot.
         self.was_compacted = False
         self._events = list(events)
@@ -69,13 +74,38 @@ class History:
     def __len__(self) -> int:
         return len(self._events) - self._place_after(self.oldest_revision)
 
+    @property
+    def kept_revision(self) -> int:
+        """`changes_after` returns all changes after this revision."""
+        return self._overflow_revision if self._overflow else self._kept_revision
+
     def add(self, events: Sequence[Event]) -> None:
         """Add all events of one revision, and drop the oldest revisions that exceed the limits."""
         self._events += events
+        size_bytes = 0
         for event in events:
-            self.size_bytes += event.size_bytes
+            size_bytes += event.size_bytes
+        self.size_bytes += size_bytes
+        if size_bytes > self._limits.history_bytes and self._held_revision is not None:
+            self._drop_all_but_hold(self._held_revision)
         while len(self._events) - self._first > self._limits.history_events_count or self.size_bytes > self._limits.history_bytes:
             self._drop_revision()
+
+    def hold(self, revision: int | None) -> None:
+        """Tell up to which revision the watchers have received the changes; None if there are no watchers.
+
+        A single large deletion can empty the history. Until they have passed it, `changes_after` then still has what they need.
+        """
+        self._held_revision = revision
+        if self._overflow and (revision is None or revision >= self._overflow[-1].revision):
+            self._overflow = []
+
+    def _drop_all_but_hold(self, revision: int) -> None:
+        if not self._overflow:
+            self._overflow_revision = max(revision, self._kept_revision)
+        self._overflow += self._events[self._place_after(self._overflow_revision) :]
+        self.oldest_revision = self._kept_revision = self._events[-1].revision
+        self._events, self._first, self.size_bytes = [], 0, 0
 
     def compact(self, revision: int) -> None:
         """Remove the changes up to and including `revision` from the history. The last ones stay available to `changes_after`."""
@@ -99,7 +129,7 @@ class History:
 
         `revision` must not be below `kept_revision`. The iterator is invalid after the next change.
         """
-        for found, events in groupby(self._from(self._place_after(revision)), key=_revision_of):
+        for found, events in groupby(self._after(revision), key=_revision_of):
             yield Change(found, tuple(events))
 
     def events(self) -> list[Event]:
@@ -109,16 +139,20 @@ class History:
     def _place_after(self, revision: int) -> int:
         return bisect_right(self._events, revision, lo=self._first, key=_revision_of)
 
-    def _from(self, place: int) -> Iterator[Event]:
-        for number in range(place, len(self._events)):
+    def _after(self, revision: int) -> Iterator[Event]:
+        for number in range(bisect_right(self._overflow, revision, key=_revision_of), len(self._overflow)):
+            yield self._overflow[number]
+        for number in range(self._place_after(revision), len(self._events)):
             yield self._events[number]
 
     def _drop_revision(self) -> None:
         """Drop the oldest revision as a whole: a watcher could not detect missing events."""
         events = self._events
-        self.kept_revision = events[self._first].revision
-        self.oldest_revision = max(self.oldest_revision, self.kept_revision)
-        while self._first < len(events) and events[self._first].revision == self.kept_revision:
+        self._kept_revision = events[self._first].revision
+        self.oldest_revision = max(self.oldest_revision, self._kept_revision)
+        if self._overflow:  # There is a gap behind it now.
+            self._overflow = []
+        while self._first < len(events) and events[self._first].revision == self._kept_revision:
             self.size_bytes -= events[self._first].size_bytes
             self._first += 1
         if self._first * 2 > len(events):

@@ -14,11 +14,11 @@ from hraft import limits
 from hraft.errors import TooManyKeys
 from hraft.http.messages import JSON, Header, Response, headers_of
 from hraft.http.problems import NOT_DONE, Problem
-from hraft.http.turns import Steps, in_turn
 from hraft.kv.commands import Set, SetMany
 from hraft.kv.encoding import Base64, Text, split
 from hraft.kv.json_input import check_names
 from hraft.kv.records import KeyValue, Record
+from hraft.long_work import Steps, in_turn
 
 #: A response is rendered in steps of at most this many records or bytes, whichever is reached first.
 STEP_RECORDS_COUNT = 64

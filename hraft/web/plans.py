@@ -24,10 +24,11 @@ from hraft import limits
 from hraft.errors import HraftError, NotLeader, OutcomeUnknown
 from hraft.http.messages import Header, Request, Response, header
 from hraft.http.problems import NOT_DONE, Problem, retry_later
-from hraft.http.turns import Scheduler, Steps
+from hraft.http.turns import Scheduler
 from hraft.kv.commands import Command, ExpireLeases, Once, Simple, encode_command
 from hraft.kv.results import LeaseEnded, NotDone, Refused, Result, Written, result_of
 from hraft.kv.store import KeyValueStore
+from hraft.long_work import Steps
 from hraft.net.addresses import url_of
 from hraft.node import Applied, NodeService
 from hraft.node.interface import ReadLevel
@@ -262,7 +263,7 @@ class Executor:
         return rendered
 
     def _rendered(self, answer: Answer[T]) -> T | Deferred[T]:
-        return self._scheduler.run(answer) if isinstance(answer, Generator) else self.execute(answer)
+        return self._scheduler.long_work.run(answer) if isinstance(answer, Generator) else self.execute(answer)
 
     # --- reads -----------------------------------------------------------------------------------
 

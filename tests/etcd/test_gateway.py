@@ -21,9 +21,10 @@ from hraft.etcd.gateway import EtcdApi
 from hraft.etcd.messages import RangeRequest, RangeResponse, SortOrder, SortTarget, to_json
 from hraft.etcd.service import EtcdService
 from hraft.http.messages import Request
-from hraft.http.turns import Scheduler, at_once
+from hraft.http.turns import Scheduler
 from hraft.kv.commands import Put, Set, Transaction
 from hraft.kv.store import KeyValueStore
+from hraft.long_work import at_once
 from hraft.node.health import DISK_FULL, STATE_DIFFERS, Alarm
 from hraft.web.plans import Executor
 from tests.support.web_doubles import (

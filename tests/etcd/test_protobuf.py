@@ -7,7 +7,7 @@ from msgspec import Struct
 
 from hraft.etcd import messages as m
 from hraft.etcd.protobuf import decode, encode, encode_large
-from hraft.http.turns import at_once
+from hraft.long_work import at_once
 from hraft.web.bodies import STEP_RECORDS_COUNT
 
 HEADER = m.ResponseHeader(2**63 - 1, 5, 300, 2)

@@ -21,8 +21,8 @@ from hraft.etcd.grpc import GrpcServer
 from hraft.etcd.missing_calls import MISSING_CALLS
 from hraft.etcd.read_transactions import ReadTransaction
 from hraft.etcd.service import EtcdService, number_of
-from hraft.http.turns import at_once as all_steps
 from hraft.kv.commands import Compact, Delete, GrantLease, RevokeLease, Set, SetMany, encode_command
+from hraft.long_work import at_once as all_steps
 from hraft.web.guard import Guard, Hosts
 from tests.support.grpc_cases import GrpcTestCase
 from tests.support.users_doubles import EVERYBODY, USERS, at_once

@@ -23,13 +23,13 @@ from hraft.http.turns import (
     LARGE_REQUESTS_MICROSECONDS,
     LargeRequests,
     Scheduler,
-    Steps,
     estimated_microseconds,
 )
 from hraft.kv.commands import Set, SetMany
+from hraft.long_work import Steps
 from hraft.net.tls_connection import TLS_QUEUE_SECONDS, Secured
-from hraft.turn_share import REQUESTS_TURN_SECONDS, SLICE_SECONDS, TLS_TURN_SECONDS
-from hraft.web.store.watch_hub import WATCH_TURN_CHANGES_COUNT
+from hraft.turn_share import CATCH_UP_TURN_SECONDS, REQUESTS_TURN_SECONDS, SLICE_SECONDS, TLS_TURN_SECONDS, WATCH_TURN_SECONDS
+from hraft.web.store.watch_hub import WATCH_ROUND_EVENTS_COUNT
 from tests.support import certificates
 from tests.support.watch_doubles import TurningClock
 from tests.support.web_doubles import Client, Served, TlsClient, WorkingClock, get, post
@@ -141,9 +141,9 @@ def test_a_client_that_hangs_up_is_not_rendered_for(served: Served) -> None:
     waiting.send(get("/v1/kv?limit=1000"))
     served.clock.turn()
     gone.hang_up()
-    assert served.site.scheduler.renderings_count == 1
+    assert served.site.scheduler.long_work.jobs_count == 1
     turns_until_answered(served, waiting)
-    assert served.site.scheduler.renderings_count == 0
+    assert served.site.scheduler.long_work.jobs_count == 0
 
 
 def test_many_connections_share_a_turn(served: Served) -> None:
@@ -270,7 +270,7 @@ def test_an_error_in_a_rendering() -> None:
             raise result
         return result
 
-    results: list[Deferred[Any]] = [scheduler.render(steps(each)) for each in (ValueError("broken"), 2)]
+    results: list[Deferred[Any]] = [scheduler.long_work.start(steps(each)) for each in (ValueError("broken"), 2)]
     for result in results:
         result.addErrback(lambda failure: str(failure.value)).addCallback(outcomes.append)
     clock.advance(0)
@@ -336,7 +336,7 @@ def test_watchers_receive_large_changes_in_slices(served: Served) -> None:
         client.send(get(f"/v1/watch?prefix={query}", "Accept: application/x-ndjson").replace(b"HTTP/1.1", b"HTTP/1.0"))
         return client
 
-    keys = [f"large-{number:04d}" for number in range(2 * WATCH_TURN_CHANGES_COUNT)]
+    keys = [f"large-{number:04d}" for number in range(2 * WATCH_ROUND_EVENTS_COUNT)]
     large, small = SetMany(tuple((key.encode(), b"v") for key in keys)), Set(b"small", b"v")
     in_step, of_one_key, behind = watch(""), watch("large-0007"), watch("&since=1")
     turns = [served.clock.turn() for _ in range(10)]
@@ -348,8 +348,8 @@ def test_watchers_receive_large_changes_in_slices(served: Served) -> None:
     served.node.change(small)
     after = watch("")
     served.node.change(large)
-    turns += [served.clock.turn() for _ in range(500)]
-    assert max(turns) < 2 * REQUESTS_TURN_SECONDS
+    turns += [served.clock.turn() for _ in range(3000)]
+    assert max(turns) < 2 * (WATCH_TURN_SECONDS + CATCH_UP_TURN_SECONDS)
     expected = [(2, ["small"]), (3, keys), (4, ["small"]), (5, keys)]
     assert [events_of(client) for client in (in_step, behind, since_before)] == [expected] * 3
     assert events_of(of_one_key) == [(3, ["large-0007"]), (5, ["large-0007"])]

@@ -33,6 +33,7 @@ NAMES = (
     "a broken lock has refused a write",
     "a wait has ended with its client",
     # Copies.
+    "a hub has paused in the middle of a change",
     "a watch went on after a fault",
     "a restore has undone writes",
     "a mirror has followed a restore that undid writes",

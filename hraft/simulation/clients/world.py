@@ -16,6 +16,7 @@ from hraft.auth.users import hash_token
 from hraft.feature_level import FEATURE_LEVEL
 from hraft.http.messages import Request
 from hraft.http.problems import Problem
+from hraft.http.site import HttpSite
 from hraft.kv.growth import may_grow, most_growth_bytes
 from hraft.kv.users import User
 from hraft.limits import StoreLimits
@@ -25,6 +26,7 @@ from hraft.simulation.clients.plan import PROGRAMS_COUNT, Plan
 from hraft.simulation.clients.routes import BALANCER, ActiveFaults, FaultyRoutes
 from hraft.simulation.clients.truth import Truth
 from hraft.simulation.hosting.connections import Servers
+from hraft.simulation.hosting.slow_steps import pause_after_each_step
 from hraft.simulation.machine.node import Observer, SimulatedNode
 from hraft.simulation.machine.shape import draw_shape
 from hraft.simulation.machine.trace import Violation
@@ -32,11 +34,14 @@ from hraft.simulation.machine.world import World
 from hraft.web.bodies import bad_body
 from hraft.web.guard import Guard, Hosts
 from hraft.web.permissions import Permission
+from hraft.web.store.watch import WatchApi
 
 #: Each is also the name of the program's user, and its token.
 PROGRAM_NAMES = tuple(f"client{number}" for number in range(PROGRAMS_COUNT))
 #: As long as the part of an id that a restore keeps.
 CLUSTER_FAMILY = "simulated-family"
+#: In this share of the worlds, hubs pause after each step.
+_SLOW_HUBS_SHARE = 0.5
 _QUOTA_BYTES = 1024 * 1024
 
 
@@ -74,6 +79,8 @@ class ClientWorld(World, Observer):
         self.routes = FaultyRoutes(self, plan, self.active, self.serving)
         self.servers = Servers(self.routes, self._api_options)
         self.servers.file_written = self.truth.cached
+        if Random(f"{plan.seed}/hubs").random() < _SLOW_HUBS_SHARE:
+            self.servers.serving = self._slow_down_hub
         self._logins: dict[str, Logins] = {}
         self.observers += [self.history, self]
 
@@ -119,6 +126,12 @@ class ClientWorld(World, Observer):
     def _api_options(self, node: SimulatedNode) -> Mapping[str, Any]:
         logins = self._logins[node.node_id] = Logins(self._users(), maybeDeferred, node.running.process.seconds)
         return {"guard": _Guard(logins, partial(self._is_old, node))}
+
+    def _slow_down_hub(self, node: SimulatedNode, site: HttpSite) -> None:
+        [hub] = (part.hub for part in site.api.streaming if isinstance(part, WatchApi))
+        chance = Random(f"{self.plan.seed}/{node.node_id}/{self.clock.now}")
+        for work in (hub.delivering, hub.catching_up):
+            pause_after_each_step(work, chance, lambda: self.marks.update(["a hub has paused in the middle of a change"]))
 
     def _is_old(self, node: SimulatedNode) -> bool:
         return self.active.has("old_release") and node is not self.leader()

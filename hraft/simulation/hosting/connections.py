@@ -92,6 +92,8 @@ class Servers(Observer):
         #: The files on the machine of the clients, by their paths, and a function that gets each new one.
         self.client_files: dict[str, bytes] = {}
         self.file_written: Callable[[str, bytes], None] = lambda path, content: None
+        #: Gets the site of each node that starts.
+        self.serving: Callable[[SimulatedNode, HttpSite], None] = lambda node, site: None
         self._options = options
         self.world.observers.append(self)
         for node in self.world.up():
@@ -101,6 +103,7 @@ class Servers(Observer):
         self.queues[node.node_id] = WorkQueue(node.running.process, partial(self.routes.request_seconds, node))
         site = self.sites[node.node_id] = HttpSite(StartupApi({}), node.running.process)
         site.serve(node_api(plain_service(node), site, leases=node.running.leases, **self._options(node)))
+        self.serving(node, site)
 
     def crashed(self, node: SimulatedNode, instance: Instance, disk: SimulatedDisk) -> None:
         del self.sites[node.node_id], self.queues[node.node_id]

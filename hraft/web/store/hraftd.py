@@ -9,10 +9,10 @@ from twisted.web.http import parse_qs
 
 from hraft.http.messages import DONE, TEXT, Request, Response, go_json, headers_of
 from hraft.http.problems import Problem
-from hraft.http.turns import Steps
 from hraft.kv.commands import Delete
 from hraft.kv.results import Result
 from hraft.kv.store import KeyValueStore
+from hraft.long_work import Steps
 from hraft.web.bodies import STEP_BYTES, parse_pairs
 from hraft.web.parameters import CONSUL_PARAMETERS, bad, check_headers
 from hraft.web.permissions import READER, WRITER, Keys

@@ -16,11 +16,11 @@ from twisted.internet.interfaces import IReactorTime
 from hraft import limits
 from hraft.errors import LeaseNotFound
 from hraft.http.messages import REVISION, Request, Response
-from hraft.http.turns import Steps
 from hraft.kv.commands import CloseSession, GrantLease, OpenSession, RevokeLease
 from hraft.kv.encoding import split
 from hraft.kv.results import LeaseEnded, LeaseGranted, Result, SessionOpened
 from hraft.kv.store import KeyValueStore
+from hraft.long_work import Steps
 from hraft.web.bodies import DeletedDocument, KeyDocument, decoded, encoded_items, json_response
 from hraft.web.parameters import NO_PARAMETERS, Number, QueryParameters, number_in
 from hraft.web.permissions import ALL_KEYS, READER, WRITER, Keys, OfLease

@@ -10,11 +10,11 @@ from msgspec import UNSET
 
 from hraft import limits
 from hraft.http.messages import Request, Response
-from hraft.http.turns import Steps
 from hraft.kv.commands import prefix_end
 from hraft.kv.encoding import Base64, Text, split
 from hraft.kv.store import KeyValueStore
 from hraft.lock_keys import Kind, LockHolder, holders_count, lock_of, read_holder
+from hraft.long_work import Steps
 from hraft.web.bodies import STEP_RECORDS_COUNT, KeyDocument, encoded_items, json_response
 from hraft.web.parameters import PREFIX, Number, QueryParameters
 from hraft.web.permissions import READER, Keys

@@ -11,7 +11,6 @@ from msgspec import UNSET, UnsetType
 from hraft import limits
 from hraft.http.messages import REVISION, Request, Response
 from hraft.http.problems import NOT_DONE, Problem
-from hraft.http.turns import Steps
 from hraft.kv.commands import (
     Compare,
     DeleteRange,
@@ -27,6 +26,7 @@ from hraft.kv.commands import (
 from hraft.kv.counters import number_in, value_of
 from hraft.kv.encoding import Base64, Text, joined, optional, split
 from hraft.kv.results import DeleteDone, OperationDone, PutDone, Result, Transacted, TransactionDone
+from hraft.long_work import Steps
 from hraft.web.bodies import (
     RecordDocument,
     bad_body,

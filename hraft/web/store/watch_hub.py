@@ -4,6 +4,8 @@ Watchers with equal filters form a group and are sent the same bytes. When a cli
 and keeps only its position: the last revision that was sent to it. When the client reads again, the watcher gets the missing
 changes from the store's history, a portion at a time, and rejoins its group. So there are no queues per watcher.
 
+New changes are sent in *rounds*, which can pause after any watcher. Meanwhile, watchers can leave their groups, but none joins.
+
 Many watchers may share an *outlet*, such as a stream of gRPC. When it has room again, they continue one after the other.
 """
 
@@ -15,31 +17,37 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from itertools import takewhile
-from typing import Final, Generic, Protocol, TypeVar, cast
+from typing import Final, Generic, Protocol, TypeVar
 
 import msgspec
 from msgspec import UNSET, UnsetType
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.logger import Logger
+from twisted.python.failure import Failure
 
 from hraft import limits
 from hraft.http.problems import NOT_DONE, RETRY_AFTER_SECONDS, Problem, retry_later, stopping
-from hraft.http.turns import Steps, at_once
 from hraft.kv.commands import TO_THE_LAST, is_within
 from hraft.kv.encoding import split
 from hraft.kv.history import Change, Event
-from hraft.turn_share import SLICE_SECONDS, WATCH_TURN_SECONDS
-from hraft.web.bodies import STEP_BYTES, STEP_RECORDS_COUNT, KeyDocument, RecordDocument, fill, record_document
+from hraft.long_work import LongWork, Steps
+from hraft.turn_share import CATCH_UP_TURN_SECONDS, WATCH_TURN_SECONDS
+from hraft.web.bodies import KeyDocument, RecordDocument, fill, record_document
 
-#: Changed keys that are sent to all lagging watchers in one reactor turn. A larger revision takes several turns.
-WATCH_TURN_CHANGES_COUNT = 1000
-#: The same for the values of one revision.
-WATCH_TURN_BYTES = 256 * 1024
+#: Changed keys in one round, or in one portion for a lagging watcher. A larger revision has its own.
+WATCH_ROUND_EVENTS_COUNT = 1000
+#: The same for their keys and values.
+WATCH_ROUND_BYTES = 256 * 1024
+#: The next round waits as long as the last one took, but at most for this time. So changes that come fast share a round.
+WATCH_REST_SECONDS = 0.05
 #: Revisions that a lagging watcher skips at once if none of its keys has changed in them.
 WATCH_BLOCK_REVISIONS_COUNT = 256
 #: With fewer watchers, it is cheaper that each examines the changes itself.
 WATCH_CROWD_COUNT = 32
 #: How often the hub checks for idle groups and for watchers that do not read.
 WATCH_LOOK_SECONDS = 1.0
+
+_log = Logger()
 
 
 # --- errors -----------------------------------------------------------------------------------------
@@ -248,7 +256,6 @@ _encode: Final = msgspec.json.Encoder().encode
 # --- hub --------------------------------------------------------------------------------------------
 
 
-_T = TypeVar("_T")
 _ANY_WATCH: Final = WatchFilter(b"", TO_THE_LAST)
 
 
@@ -262,6 +269,7 @@ class Store(Protocol):
     @property
     def kept_revision(self) -> int: ...
     def changes_after(self, revision: int) -> Iterable[Change]: ...
+    def hold_changes(self, revision: int | None) -> None: ...
 
 
 class Stream(Protocol):
@@ -278,7 +286,7 @@ class Stream(Protocol):
 
 
 class Watcher:
-    """A client and its filter. `position` is the last revision sent to it; members of a group use the hub's position."""
+    """A client and its filter. It has all changes up to `position`, and as a member of a group also up to the hub's."""
 
     __slots__ = ("full_since_seconds", "group", "large", "outlet", "position", "stream", "view")
 
@@ -289,7 +297,7 @@ class Watcher:
         self.outlet = outlet
         self.group: _Group | None = None
         #: The next message, while a large change is rendered for it.
-        self.large: Steps[bytes] | None = None
+        self.large: Steps[bytes | None] | None = None
         self.full_since_seconds: float | None = None
 
 
@@ -302,6 +310,13 @@ class _Group:
         self.unsent: list[bytes] = []
         self.unsent_bytes = 0
         self.sent_seconds = now
+
+
+class _Range:
+    """The groups that watch the same keys. Each watch of gRPC is a group, because its messages have its number."""
+
+    def __init__(self) -> None:
+        self.groups: dict[_Group, None] = {}
 
 
 class Hub:
@@ -328,10 +343,10 @@ class Hub:
         #: Streams that count as watches, but get nothing from the hub, by whether they share an outlet.
         self.other_watches: dict[bool, set[Hashable]] = {False: set(), True: set()}
         self._groups: dict[WatchFilter, _Group] = {}
-        self._interests: Interests[_Group] = Interests()
-        #: The last revision that was sent to all groups, and the revision of the message that is being sent to some of them.
-        self._position = 0
-        self._sending = 0
+        self._ranges: dict[tuple[bytes, bytes | None], _Range] = {}
+        self._interests: Interests[_Range] = Interests()
+        #: The last revision that was sent to all groups, and the last one of the present round. Between rounds, they are equal.
+        self._position = self._target = 0
         #: Lagging watchers that can receive data, longest waiting first; and watchers whose write buffer is full.
         self._behind: OrderedDict[Watcher, None] = OrderedDict()
         self._full: dict[Watcher, None] = {}
@@ -339,15 +354,15 @@ class Hub:
         self._queues: dict[Hashable, OrderedDict[Watcher, None]] = {}
         #: The sorted keys that have changed in blocks of revisions, by the block's last one. Only kept while watchers lag.
         self._changed_keys: dict[int, list[bytes]] = {}
-        self._delivery_call: IDelayedCall | None = None
-        #: A change with very many events, while it is rendered for all groups in slices. Until it was sent, the position is that
-        #: of the previous change, and no watcher joins a group.
-        self._large: Steps[bool] | None = None
-        #: Watchers that are ahead of the groups meanwhile.
+        #: Watchers that wait for the end of a round to join their group.
         self._ahead: dict[Watcher, None] = {}
+        #: One job sends the rounds, and another one serves the lagging watchers.
+        self.delivering = LongWork(clock, WATCH_TURN_SECONDS)
+        self.catching_up = LongWork(clock, CATCH_UP_TURN_SECONDS)
         self._not_before_seconds = 0.0
-        self._catch_up_call: IDelayedCall | None = None
+        self._delivery_call: IDelayedCall | None = None
         self._check_call: IDelayedCall | None = None
+        self._is_check_due = False
         self._is_stopped = False
 
     def __len__(self) -> int:
@@ -384,14 +399,18 @@ class Hub:
 
         Watchers with the same `outlet` are full together. Their streams call `outlet_has_room`, not `is_full` and `has_room`.
         """
-        self._deliver()
+        if self._watchers:
+            self._deliver()
+        else:
+            self._position = self._target = self._store().revision
+            self._store().hold_changes(self._position)
         watcher = Watcher(view, self._store().revision if since is None else since, stream, outlet)
         self._sharing_count += view.shares_outlet
         self._watchers[watcher] = None
         stream.send(view.begin(watcher.position))
         self._continue(watcher)
         if self._check_call is None:
-            self._check_call = self.clock.callLater(WATCH_LOOK_SECONDS, self._check_watchers)
+            self._check_call = self.clock.callLater(WATCH_LOOK_SECONDS, self._check_due)
         return watcher
 
     def remove(self, watcher: Watcher) -> None:
@@ -410,17 +429,21 @@ class Hub:
         self._full.pop(watcher, None)
         self._leave(watcher)
         if not self._watchers:
-            for timer in (self._delivery_call, self._catch_up_call, self._check_call):
+            for timer in (self._delivery_call, self._check_call):
                 if timer is not None:
                     timer.cancel()
-            self._delivery_call = self._catch_up_call = self._check_call = self._large = None
+            self._delivery_call = self._check_call = None
+            self.delivering.stop()
+            self.catching_up.stop()
             self._changed_keys = {}
+            self._store().hold_changes(None)
 
     def stop(self) -> None:
         """End all watches and refuse new ones, because the node is stopping."""
         self._is_stopped = True
-        for watcher in list(self._watchers):
-            self._disconnect(watcher, stopping())
+        self.delivering.stop()
+        self.catching_up.stop()
+        self._deliver()
 
     def is_full(self, watcher: Watcher) -> None:
         """Stop sending to a watcher whose write buffer is full, and start its timeout.
@@ -428,9 +451,7 @@ class Hub:
         Within a large message, the buffer drains and fills without a call of `has_room`. The timeout then begins again.
         """
         if watcher in self._watchers:
-            if watcher.group is not None:
-                watcher.position = self._sending
-                self._leave(watcher)
+            self._leave(watcher)
             self._full[watcher] = None
             watcher.full_since_seconds = self.clock.seconds()
 
@@ -450,26 +471,17 @@ class Hub:
     def _queue(self, watcher: Watcher) -> None:
         self._queues.setdefault(watcher.outlet, OrderedDict())[watcher] = None
 
-    def _leave_if_full(self, group: _Group) -> None:
-        """Let the members with a full outlet wait, before a message after the hub's position is made for each of them."""
-        for watcher in [watcher for watcher in group.members if watcher.stream.is_full]:
-            watcher.position = self._position
-            self._leave(watcher)
-            self._queue(watcher)
-
     def delivered(self, watchers: Iterable[Watcher]) -> int | None:
-        """Send what is new. Return the revision up to which these watchers have received everything; None if one of them lags."""
+        """Send what is new. Return the revision up to which these watchers have received everything and no more, or else None."""
         self._deliver()
-        return self._position if all(watcher.group is not None for watcher in watchers) else None
+        position = self._position
+        return position if all(watcher.group is not None and watcher.position <= position for watcher in watchers) else None
 
     # --- delivering new changes ------------------------------------------------------------------
 
     def applied(self) -> None:
-        """Schedule a delivery, because the store has changed or was replaced.
-
-        The next delivery waits at least as long as the last one took, so that deliveries use at most half of the reactor's time.
-        """
-        if self._watchers and self._delivery_call is None:
+        """Schedule a round, because the store has changed or was replaced."""
+        if self._watchers and self._delivery_call is None and not self.delivering.jobs_count:
             seconds = max(0.0, self._not_before_seconds - self.clock.seconds())
             self._delivery_call = self.clock.callLater(seconds, self._delivery_due)
 
@@ -478,152 +490,169 @@ class Hub:
 
     def _delivery_due(self) -> None:
         self._delivery_call = None
-        began_seconds = self.clock.seconds()
-        if self._large is None:
-            self._deliver()
-        elif _run_slice(self._large, self.clock) is not None:
-            self._large = None
-        now = self.clock.seconds()
-        self._not_before_seconds = now + (now - began_seconds)
-        if self._position != self._store().revision:
-            self.applied()
-        if self._large is None:
-            ahead, self._ahead = self._ahead, {}
-            for watcher in ahead:
-                self._continue(watcher)
+        self._deliver()
+
+    def _has_news(self) -> bool:
+        return bool(self._watchers) and (self._position != self._store().revision or self._is_check_due or self._is_stopped)
 
     def _deliver(self) -> None:
-        """Send the changes after the hub's position to the groups, and advance the position.
+        """Begin a round now, unless one is running."""
+        if not self.delivering.jobs_count and self._has_news():
+            self.delivering.begin(self._round()).addCallbacks(self._round_ended, self._failed)
 
-        Large changes, and those for which no time is left, are sent in later turns.
-        """
-        store = self._store()
-        if store.revision == self._position or self._large is not None:
+    def _round_ended(self, _: None) -> None:
+        if self._has_news():
+            self.applied()
+
+    def _failed(self, failure: Failure) -> None:
+        """After a defect, nobody knows which changes the watchers have."""
+        _log.failure("internal error; all watches are ended", failure)
+        for watcher in list(self._watchers):
+            self._disconnect(watcher, stopping())
+
+    def _round(self) -> Steps[None]:
+        """Send some of the changes after the hub's position to the groups, and advance the position."""
+        store, began_seconds = self._store(), self.clock.seconds()
+        if self._is_stopped:
+            yield from self._disconnect_all(list(self._watchers), stopping())
             return
-        if store.kept_revision > self._position:
-            for watcher in [watcher for group in self._groups.values() for watcher in group.members]:
-                self._disconnect(watcher, compacted(self._position, store.oldest_revision))
-        if self._groups:
+        if store.kept_revision > self._position or not self._groups:
+            self._target = store.revision
+            members = [watcher for group in self._groups.values() for watcher in group.members]
+            yield from self._disconnect_all(members, compacted(self._position, store.oldest_revision))
+        elif changes := _first_changes(store.changes_after(self._position)):
+            self._target = changes[-1].revision
             unsent: dict[_Group, None] = {}
-            until_seconds = self.clock.seconds() + WATCH_TURN_SECONDS
-            for change in store.changes_after(self._position):
-                if _is_large(change):
-                    self._large = self._take_large(change)
-                    break
-                at_once(self._take(change, unsent))
-                self._position = change.revision
-                if self.clock.seconds() >= until_seconds:
-                    break
+            for change in changes:
+                yield from self._take(change, unsent)
             for group in unsent:
-                self._send_unsent(group)
-            if self._position != store.revision:
-                self.applied()
+                yield from self._send_unsent(group, self._target)
         else:
-            self._position = store.revision
-        self._sending = self._position
-
-    def _take_large(self, change: Change) -> Steps[bool]:
-        unsent: dict[_Group, None] = {}
-        yield from self._take(change, unsent)
-        for group in unsent:
-            self._send_unsent(group)
-        self._position = change.revision
-        return True
+            self._target = store.revision
+        self._position = self._target
+        self._store().hold_changes(self._position if self._watchers else None)
+        now = self.clock.seconds()
+        self._not_before_seconds = now + min(now - began_seconds, WATCH_REST_SECONDS)
+        for watcher in list(self._ahead):
+            if self._ahead.pop(watcher, self) is not self:
+                self._continue(watcher)
+                yield
+        if self._is_check_due:
+            yield from self._check_watchers()
 
     def _take(self, change: Change, unsent: dict[_Group, None]) -> Steps[None]:
-        """Render a change for every group that watches it, in steps, and send full portions."""
-        seen: dict[_Group, list[bytes]] = {}
-        size_bytes = 0
-        for number, event in enumerate(change.events, 1):
-            size_bytes += 0 if number == 1 else event.size_bytes
-            if number % STEP_RECORDS_COUNT == 0 or size_bytes > STEP_BYTES:
-                size_bytes = 0
-                yield
-            texts: dict[Hashable, bytes] = {}
-            for group in self._interests.at(event.key):
+        """Render a change for every group that watches it, and send full portions."""
+        seen: dict[_Range, list[Event]] = {}
+        for event in change.events:
+            for found in self._interests.at(event.key):
+                seen.setdefault(found, []).append(event)
+            yield
+        texts: dict[tuple[Hashable, int], bytes] = {}
+        for found, events in seen.items():
+            by_form: dict[Hashable, list[bytes] | None] = {}
+            for group in list(found.groups):
                 form = group.view.event_form
-                if form not in texts:
-                    texts[form] = group.view.event(event)
-                if texts[form]:
-                    seen.setdefault(group, []).append(texts[form])
-        self._sending = change.revision
-        for group, events in seen.items():
-            if group.view.shares_outlet:
-                self._leave_if_full(group)
-                if group.members:
-                    self._send(group, group.view.change(change.revision, events))
-                continue
-            message = group.view.change(change.revision, events)
+                if group.members and form not in by_form:
+                    by_form[form] = yield from _encoded(group.view, events, texts)
+                yield from self._take_for(group, change.revision, by_form.get(form, []), unsent)
+
+    def _take_for(self, group: _Group, revision: int, events: list[bytes] | None, unsent: dict[_Group, None]) -> Steps[None]:
+        yield
+        view = group.view
+        if events is None:
+            yield from self._send_unsent(group, revision - 1)
+            yield from self._disconnect_all(list(group.members), compacted(revision - 1, self._store().oldest_revision))
+        elif events and view.shares_outlet:
+            # Members with a full outlet wait, before a message is made for each of them.
+            for watcher in [watcher for watcher in group.members if watcher.stream.is_full]:
+                self._leave_for_queue(watcher)
+            if group.members:
+                yield from self._send(group, view.change(revision, events), revision)
+        elif events and group.members:
+            message = view.change(revision, events)
             group.unsent.append(message)
             group.unsent_bytes += len(message)
             unsent[group] = None
             if group.unsent_bytes >= limits.WATCH_PORTION_BYTES:
-                self._send_unsent(group)
+                yield from self._send_unsent(group, revision)
 
-    def _send_unsent(self, group: _Group) -> None:
+    def _leave_for_queue(self, watcher: Watcher) -> None:
+        self._leave(watcher)
+        self._queue(watcher)
+
+    def _send_unsent(self, group: _Group, revision: int) -> Steps[None]:
         if group.unsent:
             data = b"".join(group.unsent)
             group.unsent, group.unsent_bytes = [], 0
-            self._send(group, data)
+            yield from self._send(group, data, revision)
 
-    def _send(self, group: _Group, data: bytes) -> None:
+    def _send(self, group: _Group, data: bytes, revision: int) -> Steps[None]:
+        """Send the members of a group their changes up to this revision."""
         group.sent_seconds = self.clock.seconds()
         for watcher in list(group.members):
-            watcher.stream.send(data)
+            if watcher.group is not group:
+                continue
+            if watcher.outlet is not None and watcher.stream.is_full:
+                self._leave_for_queue(watcher)
+            else:
+                watcher.position = revision
+                watcher.stream.send(data)
+            yield
 
     # --- lagging watchers ------------------------------------------------------------------------
 
     def _wait(self, watcher: Watcher) -> None:
         self._behind[watcher] = None
-        if self._catch_up_call is None:
-            self._catch_up_call = self.clock.callLater(0, self._catch_up)
+        if not self.catching_up.jobs_count:
+            self.catching_up.start(self._catch_up()).addErrback(self._failed)
 
-    def _catch_up(self) -> None:
-        """Send a portion to some lagging watchers, limited by WATCH_TURN_CHANGES_COUNT and WATCH_TURN_SECONDS."""
-        self._catch_up_call = None
-        events_count, until_seconds = WATCH_TURN_CHANGES_COUNT, self.clock.seconds() + WATCH_TURN_SECONDS
-        while self._behind and events_count > 0 and self.clock.seconds() <= until_seconds:
+    def _catch_up(self) -> Steps[None]:
+        """Send a portion to each lagging watcher in turn."""
+        while self._behind:
             watcher, _ = self._behind.popitem(last=False)
             if watcher.outlet is not None and watcher.stream.is_full:
                 self._queue(watcher)
-                continue
-            # A watcher without matching events costs time, too.
-            events_count -= 1 + self._send_missed(watcher, events_count)
-            if watcher in self._watchers:
-                self._continue(watcher)
-            if not watcher.stream.is_full:
-                self.outlet_has_room(watcher.outlet)
-        if self._behind and self._catch_up_call is None:  # _continue may have scheduled it already.
-            self._catch_up_call = self.clock.callLater(0, self._catch_up)
+            else:
+                self._send_missed(watcher)
+                if watcher in self._watchers:
+                    self._continue(watcher)
+                if not watcher.stream.is_full:
+                    self.outlet_has_room(watcher.outlet)
+            yield
 
     def _continue(self, watcher: Watcher) -> None:
         """Let a watcher join its group, or wait for more data, depending on its position."""
         if watcher.outlet is None and watcher.stream.is_full:
             self.is_full(watcher)
-        elif watcher.position > self._position or (watcher.position == self._position and self._large is not None):
-            self._ahead[watcher] = None
+        elif watcher.position < self._target:
+            self._wait(watcher)
         elif watcher.position == self._position:
             self._join(watcher)
         else:
-            self._wait(watcher)
+            self._ahead[watcher] = None
 
-    def _send_missed(self, watcher: Watcher, events_count: int) -> int:
-        """Send a portion, or render a slice of a large change. Return the number of events examined."""
-        if watcher.large is not None:
-            message = _run_slice(watcher.large, self.clock)
-            if message is not None:
-                watcher.large = None
-                if message:
-                    watcher.stream.send(message)
-            return WATCH_TURN_CHANGES_COUNT
+    def _send_missed(self, watcher: Watcher) -> None:
+        """Send a portion of the changes up to the end of the present round, or do one step for a large change."""
         store = self._store()
+        if watcher.large is not None:
+            try:
+                next(watcher.large)
+            except StopIteration as stop:
+                watcher.large = None
+                if stop.value is None:
+                    self._disconnect(watcher, compacted(watcher.position, store.oldest_revision))
+                elif stop.value:
+                    watcher.stream.send(stop.value)
+            return
         if store.kept_revision > watcher.position:
             self._disconnect(watcher, compacted(watcher.position, store.oldest_revision))
-            return 0
-        skipped_count, last = self._skip_blocks(watcher, events_count)
+            return
+        last = self._skip_blocks(watcher)
         view, messages, size_bytes, looked_at_count = watcher.view, [], 0, 0
-        for change in store.changes_after(watcher.position):
-            if change.revision > last or size_bytes >= limits.WATCH_PORTION_BYTES or looked_at_count >= events_count:
+        for change in store.changes_after(watcher.position) if watcher.position < last else ():
+            if change.revision > last:
+                watcher.position = last
+            if change.revision > last or size_bytes >= limits.WATCH_PORTION_BYTES or looked_at_count >= WATCH_ROUND_EVENTS_COUNT:
                 break
             if _is_large(change):
                 if not looked_at_count:
@@ -631,36 +660,35 @@ class Hub:
                 break
             looked_at_count += len(change.events)
             watcher.position = change.revision
-            events = _seen(view, change.events)
+            events = [text for event in change.events if view.sees(event.key) and (text := view.event(event))]
             if events:
                 messages.append(view.change(change.revision, events))
                 size_bytes += len(messages[-1])
         if messages:
             watcher.stream.send(b"".join(messages))
-        return skipped_count + looked_at_count
 
-    def _skip_blocks(self, watcher: Watcher, steps_count: int) -> tuple[int, int]:
-        """Advance a watcher over blocks without its keys. Return the steps that this took, and up to which revision to look next.
+    def _skip_blocks(self, watcher: Watcher) -> int:
+        """Advance a watcher over some blocks without its keys. Return up to which revision to look next.
 
         Thousands of quiet watches may resume at once, and each of them would examine the whole history.
         """
         store, view, size, taken_count = self._store(), watcher.view, WATCH_BLOCK_REVISIONS_COUNT, 0
         is_in_crowd = view.shares_outlet or len(self._watchers) >= WATCH_CROWD_COUNT
-        while is_in_crowd and (last := (watcher.position // size + 1) * size) <= self._position:
+        while is_in_crowd and (last := (watcher.position // size + 1) * size) <= self._target:
             keys = self._changed_keys.get(last)
             if keys is None:
                 changes = store.changes_after(max(last - size, store.kept_revision))
                 block = takewhile(lambda change: change.revision <= last, changes)
                 keys = self._changed_keys[last] = sorted({event.key for change in block for event in change.events})
-                taken_count += size
+                taken_count += max(size, len(keys))
             place = bisect_left(keys, view.start)
             if place < len(keys) and view.sees(keys[place]):
-                return taken_count, last
+                return last
             watcher.position = last
             taken_count += 1
-            if taken_count >= steps_count:
-                return taken_count, last
-        return taken_count, self._position
+            if taken_count >= WATCH_ROUND_EVENTS_COUNT:
+                return last
+        return self._target
 
     # --- groups ----------------------------------------------------------------------------------
 
@@ -669,17 +697,27 @@ class Hub:
         group = self._groups.get(view)
         if group is None:
             group = self._groups[view] = _Group(view, self.clock.seconds())
-            self._interests.add(view.start, view.end, group)
+            found = self._ranges.get((view.start, view.end))
+            if found is None:
+                found = self._ranges[view.start, view.end] = _Range()
+                self._interests.add(view.start, view.end, found)
+            found.groups[group] = None
         group.members[watcher] = None
         watcher.group = group
 
     def _leave(self, watcher: Watcher) -> None:
         group, watcher.group = watcher.group, None
-        if group is not None:
-            del group.members[watcher]
-            if not group.members:
-                del self._groups[group.view]
-                self._interests.remove(group.view.start, group.view.end, group)
+        if group is None:
+            return
+        watcher.position = max(watcher.position, self._position)
+        del group.members[watcher]
+        if not group.members:
+            view = group.view
+            found = self._ranges[view.start, view.end]
+            del self._groups[view], found.groups[group]
+            if not found.groups:
+                del self._ranges[view.start, view.end]
+                self._interests.remove(view.start, view.end, found)
 
     # --- timeouts --------------------------------------------------------------------------------
 
@@ -688,66 +726,95 @@ class Hub:
         """Whether this node has been without a leader for longer than an election takes."""
         return self._leaderless_seconds() >= limits.WATCH_LEADERLESS_SECONDS
 
-    def _check_watchers(self) -> None:
+    def _check_due(self) -> None:
+        self._check_call = self.clock.callLater(WATCH_LOOK_SECONDS, self._check_due)
+        self._is_check_due = True
+        self._deliver()
+
+    def _check_watchers(self) -> Steps[None]:
         """Send progress messages to idle groups, and disconnect watchers that do not read, or that need a leader."""
-        self._check_call = self.clock.callLater(WATCH_LOOK_SECONDS, self._check_watchers)
-        first = self._store().kept_revision
+        self._is_check_due = False
+        first, now = self._store().kept_revision, self.clock.seconds()
         self._changed_keys = {last: keys for last, keys in self._changed_keys.items() if self._behind and last > first}
         if self.is_leaderless:
-            for watcher in [watcher for watcher in self._watchers if watcher.view.ends_without_leader]:
-                self._disconnect(watcher, leaderless())
-        now = self.clock.seconds()
-        for group in list(self._groups.values()):
-            if now - group.sent_seconds >= limits.WATCH_SILENCE_SECONDS:
-                group.sent_seconds = now
-                message = group.view.progress(self._position)
-                if message:
-                    for watcher in list(group.members):
-                        if not watcher.stream.is_full:
-                            watcher.stream.send(message)
+            yield from self._disconnect_all(
+                (each for each in list(self._watchers) if each.view.ends_without_leader), leaderless()
+            )
+        for group in [group for group in self._groups.values() if now - group.sent_seconds >= limits.WATCH_SILENCE_SECONDS]:
+            group.sent_seconds = now
+            message = group.view.progress(self._position)
+            for watcher in list(group.members) if message else ():
+                if watcher.group is group and not watcher.stream.is_full:
+                    watcher.stream.send(message)
+                yield
+            yield
         for watcher in list(self._full):
             assert watcher.full_since_seconds is not None
-            if watcher.view.ends_unread and now - watcher.full_since_seconds >= limits.WATCH_UNREAD_SECONDS:
+            is_late = now - watcher.full_since_seconds >= limits.WATCH_UNREAD_SECONDS
+            if is_late and watcher in self._full and watcher.view.ends_unread:
                 self._disconnect(watcher, too_slow(watcher.position))
+            yield
+
+    def _disconnect_all(self, watchers: Iterable[Watcher], problem: Problem) -> Steps[None]:
+        for watcher in watchers:
+            if watcher in self._watchers:
+                self._disconnect(watcher, problem)
+                yield
 
     def _disconnect(self, watcher: Watcher, problem: Problem) -> None:
         self.remove(watcher)
         watcher.stream.end(watcher.view.error(problem))
 
 
+def _first_changes(changes: Iterable[Change]) -> list[Change]:
+    """Return the changes of one round. The iterator of a store would not survive a pause."""
+    taken: list[Change] = []
+    events_count = size_bytes = 0
+    for change in changes:
+        taken.append(change)
+        events_count += len(change.events)
+        if events_count >= WATCH_ROUND_EVENTS_COUNT:
+            break
+        size_bytes += sum(event.size_bytes for event in change.events)
+        if size_bytes >= WATCH_ROUND_BYTES:
+            break
+    return taken
+
+
 def _is_large(change: Change) -> bool:
-    """Return whether a change must be rendered in slices."""
+    """Return whether a change must be rendered in steps."""
     events = change.events
-    if len(events) > WATCH_TURN_CHANGES_COUNT:
+    if len(events) > WATCH_ROUND_EVENTS_COUNT:
         return True
-    return len(events) > 1 and sum(event.size_bytes for event in events) > WATCH_TURN_BYTES
+    return len(events) > 1 and sum(event.size_bytes for event in events) > WATCH_ROUND_BYTES
 
 
-def _run_slice(steps: Steps[_T], clock: IReactorTime) -> _T | None:
-    """Run steps for SLICE_SECONDS. Return the result if it is complete, else None."""
-    until_seconds = clock.seconds() + SLICE_SECONDS
-    try:
-        next(steps)
-        while clock.seconds() < until_seconds:
-            next(steps)
-    except StopIteration as stop:
-        return cast(_T, stop.value)
-    return None
+def _encoded(view: WatchFilter, events: Iterable[Event], texts: dict[tuple[Hashable, int], bytes]) -> Steps[list[bytes] | None]:
+    """Encode events for a filter. `texts` has those that were encoded for others.
+
+    Return None if their previous values are more than the history can have, as after a large deletion.
+    """
+    form, encoded, size_bytes = view.event_form, [], 0
+    for event in events:
+        size_bytes += event.size_bytes if view.wants_previous else 0
+        if size_bytes > limits.DEFAULTS.history_bytes:
+            return None
+        if (text := texts.get((form, id(event)))) is None:
+            text = texts[form, id(event)] = view.event(event)
+        if text:
+            encoded.append(text)
+        yield
+    return encoded
 
 
-def _large_message(watcher: Watcher, change: Change) -> Steps[bytes]:
-    """Render a change with very many events for one watcher, and advance its position."""
-    events: list[bytes] = []
-    size_bytes = 0
-    for number, event in enumerate(change.events, 1):
-        events += _seen(watcher.view, (event,))
-        size_bytes += event.size_bytes
-        if number % STEP_RECORDS_COUNT == 0 or size_bytes > STEP_BYTES:
-            size_bytes = 0
-            yield
+def _large_message(watcher: Watcher, change: Change) -> Steps[bytes | None]:
+    """Render a change with very many events for one watcher, and advance its position. None is as for `_encoded`."""
+    view, seen = watcher.view, []
+    for start in range(0, len(change.events), WATCH_ROUND_EVENTS_COUNT):
+        seen += [event for event in change.events[start : start + WATCH_ROUND_EVENTS_COUNT] if view.sees(event.key)]
+        yield
+    events = yield from _encoded(view, seen, {})
+    if events is None:
+        return None
     watcher.position = change.revision
-    return watcher.view.change(change.revision, events) if events else b""
-
-
-def _seen(view: WatchFilter, events: Iterable[Event]) -> list[bytes]:
-    return [text for event in events if view.sees(event.key) and (text := view.event(event))]
+    return view.change(change.revision, events) if events else b""

@@ -31,7 +31,7 @@ class SiteClient(DoubleClient):
 
     async def ask(self, method, path, query):
         connection = self.site.begin(method, f"{path}?{query_of(query)}", who=self.who)
-        while self.site.served.site.scheduler.renderings_count:
+        while self.site.served.site.scheduler.long_work.jobs_count:
             self.site.served.clock.advance(0)
         head, _, body = connection.received().partition(b"\r\n\r\n")
         connection.hang_up()

@@ -171,16 +171,16 @@ WATCHES = (
         "C11b",
         "the events of one revision are sent in several messages",
         "kv/history",
-        "        for found, events in groupby(self._from(self._place_after(revision)), key=_revision_of):\n"
+        "        for found, events in groupby(self._after(revision), key=_revision_of):\n"
         "            yield Change(found, tuple(events))\n",
-        "        for event in self._from(self._place_after(revision)):\n            yield Change(event.revision, (event,))\n",
+        "        for event in self._after(revision):\n            yield Change(event.revision, (event,))\n",
     ),
     bug(
         "C11c",
         "the history begins later than reported",
         "kv/history",
-        "        self.oldest_revision = max(self.oldest_revision, self.kept_revision)\n",
-        "        self.oldest_revision = max(self.oldest_revision, self.kept_revision - 1)\n",
+        "        self.oldest_revision = max(self.oldest_revision, self._kept_revision)\n",
+        "        self.oldest_revision = max(self.oldest_revision, self._kept_revision - 1)\n",
     ),
     bug(
         "C11d",

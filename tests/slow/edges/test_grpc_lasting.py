@@ -140,7 +140,7 @@ class CrowdTests(LastingTestCase):
         for revision in range(1, count + 1):
             self.node.put(Set(b"p/1" if revision in wanted else b"%b%d" % (b"az"[revision % 2 :], revision), b""))
         number = self.open("Watch/Watch")
-        with patch.object(watch_hub, "_seen", wraps=watch_hub._seen) as seen:
+        with patch.object(watch_hub, "_is_large", wraps=watch_hub._is_large) as seen:
             self.watch(number, b"q/", 20, range_end=b"q0", start_revision=1)
             found = self.watch(number, b"p/", range_end=b"p0", start_revision=1)
         self.assertEqual(wanted, [event.kv.mod_revision - 1 for each in found for event in each.events if event.kv])

@@ -14,7 +14,7 @@ from hraft import limits
 from hraft.http.problems import Problem
 from hraft.kv.commands import Command, Compact, prefix_end
 from hraft.kv.history import Event
-from hraft.web.store.watch_hub import WATCH_TURN_CHANGES_COUNT, WatchFilter
+from hraft.web.store.watch_hub import WATCH_ROUND_EVENTS_COUNT, WatchFilter
 from tests.support.watch_doubles import ALL, FakeStream, Watched, change, delete, expected, messages, put, put_many, store, told
 
 A_KEY, PREFIX = WatchFilter(b"a", None), WatchFilter(b"b/", prefix_end(b"b/"))
@@ -272,13 +272,14 @@ class SlowTests(HubTestCase):
     def test_the_history_is_sent_in_portions(self) -> None:
         """Of a long history no more is sent at once than a portion, and a turn of the reactor is not spent on one client."""
         change(self.watched.store, *(put("a", "x" * 1000) for _ in range(3000)))
+        self.watched.hub.catching_up.slice_seconds = 0.0
         stream = self.watched.watch(since=0)
         sizes, sent, send = [0], [0], stream.send
         self.patch(stream, "send", lambda data: [sent.append(len(data)), send(data)])
         while stream.watcher is not None and stream.watcher.group is None:
             self.watched.clock.turn()
             sizes.append(len(stream.data))
-            self.assertLess(sizes[-1] - sizes[-2], WATCH_TURN_CHANGES_COUNT * 1200)
+            self.assertLess(sizes[-1] - sizes[-2], WATCH_ROUND_EVENTS_COUNT * 1200)
         self.assertLess(max(sent), limits.WATCH_PORTION_BYTES + 2000)
         self.assertEqual(list(range(1, 3001)), [revision for revision, _ in told(stream.data)])
 
