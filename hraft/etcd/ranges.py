@@ -45,16 +45,22 @@ def bounds(key: bytes, range_end: bytes) -> tuple[bytes, bytes | None]:
     return key, TO_THE_LAST if range_end == b"\0" else range_end or None
 
 
-def found_in(store: KeyValueStore, request: RangeRequest) -> Found:
-    """Return the keys of now, or of an earlier revision. The iterator stays valid while the store changes."""
+def found_in(store: KeyValueStore, request: RangeRequest) -> Steps[Found]:
+    """Return the keys of the first step, or of an earlier revision. The iterator stays valid while the store changes."""
+    if request.revision <= 0:
+        return found_now(store, request)
+    revision = request.revision - 1
+    if revision > store.revision:
+        raise EtcdError(*REFUSALS["bad_revision"])
+    if store.is_compacted and store.oldest_revision >= revision != store.revision:
+        raise EtcdError(*REFUSALS["compacted"])
+    pairs, count = yield from store.range_at(revision, *bounds(request.key, request.range_end))
+    return islice(pairs, 0 if request.count_only else first_count(request)), count
+
+
+def found_now(store: KeyValueStore, request: RangeRequest) -> Found:
+    """Like `found_in`, for a request without a revision."""
     start, end = bounds(request.key, request.range_end)
-    if request.revision > 0:
-        revision = request.revision - 1
-        if revision > store.revision:
-            raise EtcdError(*REFUSALS["bad_revision"])
-        if store.is_compacted and store.oldest_revision >= revision != store.revision:
-            raise EtcdError(*REFUSALS["compacted"])
-        return store.range_at(revision, start, end), None
     if end is None:
         record = store.get(start)
         return iter(() if record is None else ((start, record),)), None

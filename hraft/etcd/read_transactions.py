@@ -20,7 +20,7 @@ from hraft.etcd.messages import (
     TxnRequest,
     TxnResponse,
 )
-from hraft.etcd.ranges import Found, found_in, key_value, shaped
+from hraft.etcd.ranges import Found, found_in, found_now, key_value, shaped
 from hraft.http.memory import CONNECTIONS_BYTES
 from hraft.kv.store import KeyValueStore
 from hraft.long_work import Steps
@@ -54,12 +54,12 @@ class ReadTransaction:
 
     def _take(self, request: TxnRequest) -> None:
         for compare in request.compare:
-            self._found[id(compare)] = found_in(self._store, RangeRequest(compare.key, compare.range_end))
+            self._found[id(compare)] = found_now(self._store, RangeRequest(compare.key, compare.range_end))
         for operation in (*request.success, *request.failure):
             if operation.request_txn is not None:
                 self._take(operation.request_txn)
             elif operation.request_range is not None and operation.request_range.revision <= 0:
-                self._found[id(operation.request_range)] = found_in(self._store, operation.request_range)
+                self._found[id(operation.request_range)] = found_now(self._store, operation.request_range)
 
     def response(self, request: TxnRequest, header: ResponseHeader) -> Steps[TxnResponse]:
         """Compare, and read for the branch that applies. Raises EtcdError."""
@@ -92,7 +92,7 @@ class ReadTransaction:
     def _range(self, request: RangeRequest) -> Steps[RangeResponse]:
         if request.revision > self._revision:
             raise EtcdError(*REFUSALS["bad_revision"])
-        found = found_in(self._store, request) if request.revision > 0 else self._found.pop(id(request))
+        found = (yield from found_in(self._store, request)) if request.revision > 0 else self._found.pop(id(request))
         response = yield from shaped(request, *found, ResponseHeader(revision=self._revision))
         for number, kv in enumerate(response.kvs, 1):
             self._size_bytes += _KEY_BYTES + len(kv.key) + len(kv.value)

@@ -160,7 +160,7 @@ class EtcdService:
         check_key(message.key)
 
         def steps(store: KeyValueStore) -> Steps[RangeResponse]:
-            found, count = found_in(store, message)
+            found, count = yield from found_in(store, message)
             return (yield from shaped(message, found, count, self.header(store.revision)))
 
         def answer(store: KeyValueStore) -> RangeResponse | Steps[RangeResponse]:
@@ -372,7 +372,7 @@ class EtcdService:
         def answer(store: KeyValueStore) -> Steps[HashResponse]:
             header, compact_revision = self.header(store.revision), store.oldest_revision + 2 if store.is_compacted else -1
             found = 1  # An empty store has a hash, too.
-            pairs, _ = found_in(store, RangeRequest(b"\0", b"\0", revision=message.revision))
+            pairs, _ = yield from found_in(store, RangeRequest(b"\0", b"\0", revision=message.revision))
             for number, (key, record) in enumerate(pairs):
                 revisions = record.create_revision, record.mod_revision
                 found = crc32(b"%d %d %d " % (len(key), *revisions) + key, crc32(record.value, found))

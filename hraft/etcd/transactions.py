@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final, TypeAlias, cast
 
@@ -244,17 +243,16 @@ class _PastReads:
         return self
 
     def _read(self, request: RangeRequest) -> Steps[Found]:
-        needed_count = 0 if request.count_only else first_count(request) or sys.maxsize
         needs_values = not request.keys_only or request.sort_target is SortTarget.VALUE
-        pairs, count = [], 0
-        for count, (key, record) in enumerate(found_in(self._store, request)[0], 1):
-            if count <= needed_count:
-                pairs.append((key, record))
-                self._keys_count += 1
-                self._size_bytes += len(key) + (len(record.value) if needs_values else 0)
-                if self._keys_count > limits.TRANSACTION_KEYS_COUNT or self._size_bytes > limits.TRANSACTION_BYTES:
-                    raise EtcdError(*READS_TOO_MUCH)
-            if count % STEP_RECORDS_COUNT == 0:
+        found, count = yield from found_in(self._store, request)
+        pairs = []
+        for key, record in found:
+            pairs.append((key, record))
+            self._keys_count += 1
+            self._size_bytes += len(key) + (len(record.value) if needs_values else 0)
+            if self._keys_count > limits.TRANSACTION_KEYS_COUNT or self._size_bytes > limits.TRANSACTION_BYTES:
+                raise EtcdError(*READS_TOO_MUCH)
+            if len(pairs) % STEP_RECORDS_COUNT == 0:
                 yield
         return iter(pairs), count
 

@@ -21,6 +21,9 @@ from hraft.limits import DEFAULTS, StoreLimits
 _KEPT_EVENTS_COUNT = 1_000
 #: Estimated memory of an event in addition to its key and values.
 EVENT_BYTES = 256
+#: Events that are searched in one step for the keys of a range, and events that share an index of their keys.
+STEP_EVENTS_COUNT = 2_000
+BLOCK_EVENTS_COUNT = 256
 _revision_of = attrgetter("revision")
 
 
@@ -65,7 +68,10 @@ class History:
         self._overflow_revision = 0
         #: Whether `compact` was called, which `oldest_revision` does not show for revision 0. It is not part of a snapshot.
         self.was_compacted = False
+        #: Only grows, or is replaced. So a reader can keep the list and its positions.
         self._events = list(events)
+        #: The first event of each key in a full block, by the position of the block. Reads fill this, so that writes pay nothing.
+        self._blocks: dict[int, dict[bytes, Event]] = {}
         #: Events before this position were dropped. They are deleted together later, because deleting copies the list.
         self._first = 0
         self.size_bytes = sum(event.size_bytes for event in self._events)
@@ -105,7 +111,7 @@ class History:
             self._overflow_revision = max(revision, self._kept_revision)
         self._overflow += self._events[self._place_after(self._overflow_revision) :]
         self.oldest_revision = self._kept_revision = self._events[-1].revision
-        self._events, self._first, self.size_bytes = [], 0, 0
+        self._events, self._blocks, self._first, self.size_bytes = [], {}, 0, 0
 
     def compact(self, revision: int) -> None:
         """Remove the changes up to and including `revision` from the history. The last ones stay available to `changes_after`."""
@@ -114,15 +120,33 @@ class History:
         self.oldest_revision = max(self.oldest_revision, revision)
         self.was_compacted = True
 
-    def records_before(self, revision: int, start: bytes, end: bytes | None) -> dict[bytes, Record | None]:
-        """Return the records as of `revision` of the keys in a command's range that have changed since.
+    def next_event(self, revision: int, key: bytes) -> Event | None:
+        """Return the first event of a key after `revision`, which must not be below `oldest_revision`."""
+        events, place = self._events, self._place_after(revision)
+        while place < len(events):
+            end = place - place % BLOCK_EVENTS_COUNT + BLOCK_EVENTS_COUNT
+            if place % BLOCK_EVENTS_COUNT or end > len(events):
+                for event in events[place:end]:
+                    if event.key == key:
+                        return event
+            else:
+                if place not in self._blocks:
+                    self._blocks[place] = {event.key: event for event in reversed(events[place:end])}
+                if key in self._blocks[place]:
+                    return self._blocks[place][key]
+            place = end
+        return None
 
-        `revision` must not be below `oldest_revision`.
+    def parts_after(self, revision: int, start: bytes, end: bytes) -> Iterator[list[Event]]:
+        """Return the events of the keys in `[start, end)` after `revision` in order, in parts that take one step each.
+
+        `revision` must not be below `oldest_revision`. The iterator stays valid while the history changes.
         """
-        # Thousands of mirrors may ask at once, so there is no call for each event. The earliest event of a key comes last.
-        last, is_endless = start + b"\0" if end is None else end, end == TO_THE_LAST
-        events = reversed(self._events[self._place_after(revision) :])
-        return {event.key: event.previous for event in events if start <= event.key and (is_endless or event.key < last)}
+        events, last, is_endless = self._events, len(self._events), end == TO_THE_LAST
+        places = range(self._place_after(revision), last, STEP_EVENTS_COUNT)
+        parts = (events[place : min(place + STEP_EVENTS_COUNT, last)] for place in places)
+        # Thousands of mirrors may ask at once, so there is no call for each event.
+        return ([event for event in part if start <= event.key and (is_endless or event.key < end)] for part in parts)
 
     def changes_after(self, revision: int) -> Iterator[Change]:
         """Yield the changes after `revision` in order.
@@ -156,5 +180,4 @@ class History:
             self.size_bytes -= events[self._first].size_bytes
             self._first += 1
         if self._first * 2 > len(events):
-            del events[: self._first]
-            self._first = 0
+            self._events, self._blocks, self._first = events[self._first :], {}, 0

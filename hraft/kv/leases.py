@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from heapq import merge
-from itertools import islice, takewhile
+from itertools import islice
 from operator import itemgetter
 
 import msgspec
@@ -49,6 +49,7 @@ class Leases:
     def __init__(self) -> None:
         self.feature_level = FEATURE_LEVEL
         self._granted: dict[int, Lease] = {}
+        self._granted_ids = SortedList()
         #: The leases that end without keys. There may be millions, which must not slow down the others.
         self._expiring: dict[int, Lease] = {}
         self._expiring_ids = SortedList()
@@ -57,6 +58,9 @@ class Leases:
         self._granted_counts: Counter[str] = Counter()
         self._counts: Counter[str] = Counter()
         self._ended: dict[int, Lease] = {}
+        self._ended_ids = SortedList()
+        #: Number of keys of ended leases that still have to be deleted.
+        self.ended_keys_count = 0
         #: Leases that have lost their last key in the present command, which may still attach another one.
         self.emptied: list[int] = []
         #: The keys whose lease does not exist, with its id. Only earlier releases, and feature level 1, leave such keys.
@@ -90,12 +94,12 @@ class Leases:
     def get(self, lease: int) -> Lease | None:
         return self._granted.get(lease) or self._expiring.get(lease)
 
-    def after(self, lease: int, expiring_count: int | None = None) -> list[int]:
-        """Return the ids above this one in order, without visiting others: those that were granted, and the first of the rest."""
-        found = list(takewhile(lease.__lt__, reversed(self._granted)))
+    def after(self, lease: int, expiring_count: int | None = None, granted_count: int | None = None) -> list[int]:
+        """Return the ids above this one in order, without visiting others. The counts limit each of the two kinds."""
+        found = list(islice(self._granted_ids.irange(lease + 1), granted_count))
         if expiring_count != 0:
             found += islice(self._expiring_ids.irange(lease + 1), expiring_count)
-        found.sort()
+            found.sort()
         return found
 
     def expired(self, keys_count: int) -> list[int]:
@@ -107,11 +111,6 @@ class Leases:
                 keys_count -= len(self._expiring[lease].keys)
         return found
 
-    @property
-    def ended_keys_count(self) -> int:
-        """Number of keys of ended leases that still have to be deleted."""
-        return sum(len(lease.keys) for lease in self._ended.values())
-
     def as_of_now(self) -> tuple[int, Iterator[tuple[int, Lease, bool]]]:
         """Return the number of leases that a snapshot needs, and each with its id and whether it has ended, ordered by id.
 
@@ -119,8 +118,9 @@ class Leases:
         """
         # Two lists are copied several times faster than a dictionary.
         parts = [(list(each), list(each.values()), [False] * len(each)) for each in (self._granted, self._expiring)]
-        ended = [(lease, found, True) for lease, found in sorted(self._ended.items(), key=itemgetter(0))]
-        return len(self) + len(ended), merge(*(zip(*part, strict=True) for part in parts), ended, key=itemgetter(0))
+        ended_ids = list(self._ended_ids)
+        parts.append((ended_ids, list(map(self._ended.__getitem__, ended_ids)), [True] * len(ended_ids)))
+        return len(self) + len(ended_ids), merge(*(zip(*part, strict=True) for part in parts), key=itemgetter(0))
 
     def create(self, index: int, lease: Lease) -> int:
         """Add a lease that the entry with this index creates, and return its id."""
@@ -138,6 +138,7 @@ class Leases:
             self.deadlines.add(lease_id, lease.deadline_ms)
         else:
             self._granted[lease_id] = lease
+            self._granted_ids.add(lease_id)
             self._granted_counts[lease.owner] += 1
         self._counts[lease.owner] += 1
         self.changes_count += 1
@@ -151,11 +152,14 @@ class Leases:
             self._expiring_ids.remove(lease)
             self.deadlines.remove(lease, ended.deadline_ms)
         else:
+            self._granted_ids.remove(lease)
             self._granted_counts[ended.owner] -= 1
         self._counts[ended.owner] -= 1
         self.changes_count += 1
         if ended.keys:
             self._ended[lease] = msgspec.structs.replace(ended, deadline_ms=NOT_STARTED)
+            self._ended_ids.add(lease)
+            self.ended_keys_count += len(ended.keys)
         return len(ended.keys)
 
     def renew(self, lease: int) -> None:
@@ -179,7 +183,7 @@ class Leases:
     def next_ended_keys(self, count: int) -> list[bytes]:
         """Return up to `count` keys of ended leases, in the same order on every node."""
         keys: list[bytes] = []
-        for lease in sorted(self._ended):
+        for lease in self._ended_ids:
             keys += sorted(self._ended[lease].keys)[: count - len(keys)]
             if len(keys) == count:
                 break
@@ -203,9 +207,12 @@ class Leases:
                 if self.feature_level < 2:
                     self.end_emptied()
         elif lease in self._ended:
-            self._ended[lease].keys.pop(key, None)
-            if not self._ended[lease].keys:
+            keys = self._ended[lease].keys
+            self.ended_keys_count -= key in keys
+            keys.pop(key, None)
+            if not keys:
                 del self._ended[lease]
+                self._ended_ids.remove(lease)
         else:
             del self.orphans[key]
 

@@ -18,10 +18,10 @@ docs/http-api.md#leases describes how late a lease may end.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections import deque
+from collections.abc import Callable
 from functools import partial
-from heapq import heapify, heappop, heappush
-from itertools import islice
+from heapq import heappop, heappush
 from typing import cast
 
 import msgspec
@@ -35,12 +35,13 @@ from hraft.kv.commands import ExpireLeases, RenewLease, encode_command
 from hraft.kv.leases import Lease
 from hraft.kv.results import NotDone
 from hraft.kv.store import KeyValueStore
+from hraft.long_work import LongWork, Steps
 from hraft.node import Applied, NodeService, ReadLevel
 from hraft.server.key_expiry import KeyExpiry
+from hraft.turn_share import APPLY_TURN_SECONDS
 
-#: Leases that one entry ends, and leases that are examined in one reactor turn.
+#: Leases that one entry ends.
 LEASES_ENDED_COUNT = 1_000
-LEASES_LOOKED_AT_COUNT = 5_000
 LEASE_RETRY_SECONDS = 0.5
 
 
@@ -75,7 +76,7 @@ _answers = msgspec.json.Decoder(LeaseTimes)
 class _Leadership:
     """The deadlines in one term of this leader. `due` contains each lease once, at its deadline or an earlier one."""
 
-    __slots__ = ("changes_count", "deadlines", "due", "earlier", "ending", "newest", "not_before", "undecided")
+    __slots__ = ("changes_count", "deadlines", "due", "ending", "is_forgetting", "newest", "not_before", "undecided")
 
     def __init__(self) -> None:
         self.deadlines: dict[int, float] = {}
@@ -86,8 +87,8 @@ class _Leadership:
         self.undecided: set[int] = set()
         #: The last known lease. Later ones have higher ids.
         self.newest = 0
-        #: Leases that were granted before this term, and have no deadline yet.
-        self.earlier: Iterator[int] = iter(())
+        #: Whether `_forget_ended` is in progress, and has a part of `due`.
+        self.is_forgetting = False
         #: `KeyValueStore.lease_changes_count` when the deadlines were last updated.
         self.changes_count = -1
         #: The earliest time of the next check.
@@ -119,6 +120,7 @@ class LeaseClock:
         self._leadership: _Leadership | None = None
         self._next_check: IDelayedCall | None = None
         self._is_proposing = False
+        self.work = LongWork(clock, APPLY_TURN_SECONDS)
         self._key_expiry = KeyExpiry(clock, node, self._store)
         node.answer_questions(self._answer)
         node.observe(self)
@@ -206,14 +208,15 @@ class LeaseClock:
         """Start or drop all deadlines. Those of an earlier term are not continued, because another leader may have moved them."""
         self._leadership = None
         self._is_proposing = False
+        self.work.stop()
         if self._next_check is not None:
             self._next_check.cancel()
             self._next_check = None
         if term is not None:
             leadership = self._leadership = _Leadership()
             earlier = self._leases_after(0)
-            leadership.earlier, leadership.newest = iter(earlier), earlier[-1] if earlier else 0
-            self._add_earlier(leadership)
+            leadership.newest = earlier[-1] if earlier else 0
+            self._begin(self._add_earlier(leadership, earlier))
 
     def applied(self) -> None:
         """Give deadlines to new leases. Called for every write, so return early if no lease has changed."""
@@ -226,20 +229,20 @@ class LeaseClock:
         leadership.changes_count = changes_count
         self._add_new(leadership)
         self._schedule(leadership)
-        if len(leadership.deadlines) > 2 * self._store().leases_count + _REVOKED_COUNT:
-            self._forget_ended(leadership)
+        if len(leadership.deadlines) > 2 * self._store().leases_count + _REVOKED_COUNT and not leadership.is_forgetting:
+            leadership.is_forgetting = True
+            self._begin(self._forget_ended(leadership))
 
-    def _add_earlier(self, leadership: _Leadership) -> None:
-        """Set the deadlines of leases from before this term, a limited number in each reactor turn."""
-        if leadership is not self._leadership:
-            return
-        store = self._store()
-        lease = 0
-        for lease in islice(leadership.earlier, LEASES_LOOKED_AT_COUNT):
-            if lease not in leadership.deadlines and store.lease(lease) is not None:
+    def _begin(self, steps: Steps[None]) -> None:
+        """Run steps for as long as this node leads the present term."""
+        self.work.begin(steps).addErrback(lambda failure: _log.failure("internal error in lease expiry", failure))
+
+    def _add_earlier(self, leadership: _Leadership, leases: list[int]) -> Steps[None]:
+        """Set the deadlines of leases from before this term."""
+        for lease in leases:
+            if lease not in leadership.deadlines and self._store().lease(lease) is not None:
                 self._add(leadership, lease)
-        if lease:
-            self._clock.callLater(0, self._add_earlier, leadership)
+            yield
         self._schedule(leadership)
 
     def _add_new(self, leadership: _Leadership) -> None:
@@ -255,12 +258,18 @@ class LeaseClock:
         leadership.deadlines[granted] = self._clock.seconds() + lease.ttl_seconds
         heappush(leadership.due, (leadership.deadlines[granted], granted))
 
-    def _forget_ended(self, leadership: _Leadership) -> None:
+    def _forget_ended(self, leadership: _Leadership) -> Steps[None]:
         """Remove the deadlines of leases that were revoked early."""
-        store = self._store()
-        leadership.deadlines = {lease: at for lease, at in leadership.deadlines.items() if store.lease(lease) is not None}
-        leadership.due = [due for due in leadership.due if due[1] in leadership.deadlines]
-        heapify(leadership.due)
+        unchecked, leadership.due = deque(leadership.due), []
+        while unchecked:
+            due = unchecked.popleft()
+            if self._store().lease(due[1]) is None:
+                del leadership.deadlines[due[1]]
+            else:
+                heappush(leadership.due, due)
+            yield
+        leadership.is_forgetting = False
+        self._schedule(leadership)
 
     # --- ending ----------------------------------------------------------------------------------
 
@@ -280,9 +289,12 @@ class LeaseClock:
         self._next_check = None
         leadership = self._leadership
         assert leadership is not None
-        expired = self._take_expired(leadership)
+        self._is_proposing = True
+        self._begin(self._end_expired(leadership))
+
+    def _end_expired(self, leadership: _Leadership) -> Steps[None]:
+        expired = yield from self._take_expired(leadership)
         if expired:
-            self._is_proposing = True
             self._after_renewals(partial(self._end_unless_renewed, leadership, expired, self._clock.seconds()))
             return
         if (
@@ -308,13 +320,11 @@ class LeaseClock:
         else:
             self._schedule(leadership)
 
-    def _take_expired(self, leadership: _Leadership) -> list[int]:
-        """Return expired leases: at most as many as one entry may end, and after a limited number of checks."""
+    def _take_expired(self, leadership: _Leadership) -> Steps[list[int]]:
+        """Return at most as many expired leases as one entry may end. They may have been renewed since."""
         store, now = self._store(), self._clock.seconds()
         expired: list[int] = []
-        for _ in range(LEASES_LOOKED_AT_COUNT):
-            if not leadership.due or leadership.due[0][0] > now:
-                break
+        while leadership.due and leadership.due[0][0] <= now and len(expired) < LEASES_ENDED_COUNT:
             _, candidate = heappop(leadership.due)
             lease = store.lease(candidate)
             if lease is None or self._has_deadline(lease):  # The feature level may have been raised in this term.
@@ -323,8 +333,7 @@ class LeaseClock:
                 heappush(leadership.due, (leadership.deadlines[candidate], candidate))
             else:
                 expired.append(candidate)
-            if len(expired) == LEASES_ENDED_COUNT:
-                break
+            yield
         return expired
 
     def _end(self, leadership: _Leadership, leases: list[int]) -> None:

@@ -29,7 +29,7 @@ MAY_IMPORT: dict[str, tuple[str, ...]] = {
     "long_work": ("turn_share",),
     "raft": BASE,
     "study": (*BASE, "raft"),
-    "kv": BASE,
+    "kv": (*BASE, "long_work"),
     "net": (*BASE, "turn_share"),
     "storage": (*BASE, "metrics", "raft"),
     "peers": (*BASE, "metrics", "raft", "net"),

@@ -30,6 +30,7 @@ from hraft.kv.commands import (
 from hraft.kv.records import Record
 from hraft.kv.results import LeaseGranted, NotDone, SessionOpened, Transacted, Written
 from hraft.kv.store import KeyValueStore
+from hraft.long_work import at_once
 from hraft.node import Applied
 from hraft.node.interface import ReadLevel
 from hraft.raft.types import Entry, EntryKind, Role
@@ -367,6 +368,7 @@ class Client:
 def _check_earlier_revision(store: KeyValueStore, key: bytes, record: Record | None) -> None:
     """Check that a read at the revision of a record that a client has read before returns the same record. Raises Violation."""
     if record is not None and store.oldest_revision <= record.mod_revision <= store.revision:
-        found = store.range_at(record.mod_revision, key, None)
-        if [(key, record)] != list(found):
+        found = [store.get_at(record.mod_revision, key)]
+        found += [each for _, each in at_once(store.range_at(record.mod_revision, key, key + b"\0"))[0]]
+        if found != [record, record]:
             raise Violation("a read of an earlier revision returns the records of that time", f"{key!r}: {found}, not {record}")

@@ -105,7 +105,15 @@ class KeyValueApi:
         is_raw, revision = RAW.of(query), REVISION_READ.of(query)
 
         def answer(store: KeyValueStore) -> Response | Steps[Response]:
-            record = store.get(key) if revision is None else _earlier(store, key, revision)
+            return rendered(store, store.get(key)) if revision is None else earlier(store, revision)
+
+        def earlier(store: KeyValueStore, revision: int) -> Steps[Response]:
+            """Steps count for the share of a turn, even if they never pause."""
+            _check_history(store, revision)
+            response = rendered(store, store.get_at(revision, key))
+            return response if isinstance(response, Response) else (yield from response)
+
+        def rendered(store: KeyValueStore, record: Record | None) -> Response | Steps[Response]:
             if record is None:
                 raise key_not_found(key)
             if request.headers and is_unchanged(request, record.mod_revision):
@@ -224,11 +232,6 @@ def _large_record(key: bytes, record: Record, revision: int) -> Steps[Response]:
     return Response(200, _JSON_HEADERS, encode(record_document(key, record)), headers)
 
 
-def _earlier(store: KeyValueStore, key: bytes, revision: int) -> Record | None:
-    _check_history(store, revision)
-    return next((record for _, record in store.range_at(revision, key, None)), None)
-
-
 def _check_history(store: KeyValueStore, revision: int) -> None:
     """Raise Problem unless the store knows its keys at this revision."""
     if revision > store.revision:
@@ -324,8 +327,8 @@ class ListingApi:
                 found = iter(()) if count_only else store.range_as_of_now(first, end, limit + 1)
             else:
                 _check_history(store, revision)
-                document = PageDocument(kvs=[], count=store.count_at(revision, start, end), revision=revision)
-                found = store.range_at(revision, first, end)
+                found, count = yield from store.range_at(revision, start, end, first)
+                document = PageDocument(kvs=[], count=count, revision=revision)
             if not count_only:
                 page = _Page(found, limit, keys_only)
                 document.kvs = yield from record_documents(page, not keys_only)

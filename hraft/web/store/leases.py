@@ -208,7 +208,7 @@ class LeaseApi:
         after, limit = AFTER.of(query) or 0, LIMIT.of(query) or limits.PAGE_KEYS_DEFAULT_COUNT
 
         def answer(store: KeyValueStore) -> Steps[Response]:
-            revision, ids = store.revision, store.leases_after(after, expiring_count=limit + 1)
+            revision, ids = store.revision, store.leases_after(after, limit + 1, limit + 1)
             page = ((lease, found) for lease in ids[:limit] if (found := store.lease(lease)) is not None)
             listed = yield from encoded_items(ListedDocument(lease, found.ttl_seconds, len(found.keys)) for lease, found in page)
             document = LeasesDocument(listed, ids[limit - 1] if len(ids) > limit else None)

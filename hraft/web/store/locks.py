@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final, TypeAlias, get_args
 
 import msgspec
 from klein import Klein
@@ -15,7 +17,7 @@ from hraft.kv.encoding import Base64, Text, split
 from hraft.kv.store import KeyValueStore
 from hraft.lock_keys import Kind, LockHolder, holders_count, lock_of, read_holder
 from hraft.long_work import Steps
-from hraft.web.bodies import STEP_RECORDS_COUNT, KeyDocument, encoded_items, json_response
+from hraft.web.bodies import KeyDocument, encoded_items, json_response
 from hraft.web.parameters import PREFIX, Number, QueryParameters
 from hraft.web.permissions import READER, Keys
 from hraft.web.plans import FRESHNESS, Plan, Read, freshness
@@ -25,6 +27,8 @@ LIMIT: Final = Number("limit", "maximum number of holders", lowest=1, highest=li
 _LIST: Final = QueryParameters((PREFIX, LIMIT, *FRESHNESS))
 #: The create_revision, the key and the lease of a client in the queue for a lock.
 _Entry: TypeAlias = tuple[int, bytes, int]
+#: Keys or names in one step.
+STEP_KEYS_COUNT = 500
 
 
 class LockDocument(KeyDocument, kw_only=True):
@@ -70,31 +74,85 @@ class LockApi:
         return Read(touches, lambda store: _listed(store, prefix, limit), freshness(query))
 
 
+class _Pace:
+    """Ends a step after so many keys, to however many queues they belong."""
+
+    def __init__(self) -> None:
+        self._keys_count = 0
+
+    def after(self, keys_count: int) -> Steps[None]:
+        self._keys_count += keys_count
+        if self._keys_count >= STEP_KEYS_COUNT:
+            self._keys_count = 0
+            yield
+
+
 def _listed(store: KeyValueStore, prefix: bytes, limit: int) -> Steps[Response]:
     """Render the locks. The store may change between two steps, so a lock may already have another holder."""
-    revision = store.revision
-    queues: dict[tuple[bytes, Kind], list[_Entry]] = {}
-    seen_count = 0
+    revision, pace = store.revision, _Pace()
+    # Most locks have a single key. Unless they are listed, they are only counted, and need neither a record nor an object.
+    first_keys: dict[Kind, dict[bytes, bytes]] = {kind: {} for kind in get_args(Kind)}
+    long_queues: dict[tuple[bytes, Kind], list[bytes]] = {}
+    for number, (key, lease) in enumerate(_candidates(store, prefix), 1):
+        lock = lock_of(key, lease) if lease and key.startswith(prefix) else None
+        if lock is not None and (first_key := first_keys[lock[1]].setdefault(lock[0], key)) != key:
+            long_queues.setdefault(lock, [first_key]).append(key)
+        if number % STEP_KEYS_COUNT == 0:
+            yield
+    listed: list[tuple[bytes, Kind]] = []
+    for kind, keys in first_keys.items():
+        listed += [(name, kind) for name in (yield from _lowest(iter(keys), limit))]
+    count = sum(map(len, first_keys.values()))
+    holders: list[tuple[bytes, Kind, int, _Entry]] = []
+    for name, kind in sorted(listed)[:limit]:
+        queue = long_queues.pop((name, kind), None) or [first_keys[kind][name]]
+        entries, waiting_count = yield from _holders(store, kind, queue, pace)
+        holders += [(name, kind, waiting_count, entry) for entry in entries[: limit - len(holders)]]
+        count += len(entries) - 1
+    for (_, kind), queue in long_queues.items():
+        count += len((yield from _holders(store, kind, queue, pace))[0]) - 1
+    locks = yield from encoded_items(_document(store, *holder) for holder in holders)
+    return json_response(LocksDocument(locks, count, revision))
+
+
+def _candidates(store: KeyValueStore, prefix: bytes) -> Iterator[tuple[bytes, int]]:
+    """Yield at least the keys with this prefix that have a granted lease, each with that lease; others may have lease 0.
+
+    This visits the keys with the prefix or the leases, whichever are fewer.
+    """
+    end = prefix_end(prefix)
+    if (count := store.count(prefix, end)) <= store.granted_leases_count:
+        for key, record in store.range_as_of_now(prefix, end, count):
+            found = store.lease(record.lease)
+            yield key, 0 if found is None or found.ends_without_keys else record.lease
+        return
     for lease in store.leases_after(0, expiring_count=0):
         found = store.lease(lease)
-        for key in () if found is None else tuple(found.keys):
-            lock = lock_of(key, lease) if key.startswith(prefix) else None
-            record = None if lock is None else store.get(key)
-            if lock is not None and record is not None:
-                queues.setdefault(lock, []).append((record.create_revision, key, lease))
-            seen_count += 1
-            if seen_count % STEP_RECORDS_COUNT == 0:
-                yield
-    holders: list[tuple[bytes, Kind, int, _Entry]] = []
-    for name, kind in sorted(queues):
-        queue = sorted(queues[name, kind])
-        count = 1 if kind == "election" or len(queue) == 1 else holders_count(_value(store, key) for _, key, _ in queue)
-        for entry in queue[:count]:
-            holders.append((name, kind, len(queue) - count, entry))
-            if len(holders) % STEP_RECORDS_COUNT == 0:
-                yield
-    locks = yield from encoded_items(_document(store, *holder) for holder in holders[:limit])
-    return json_response(LocksDocument(locks, len(holders), revision))
+        # A lease without keys counts for the length of a step, too.
+        for key in tuple(found.keys) if found is not None and found.keys else (b"",):
+            yield key, lease
+
+
+def _lowest(names: Iterator[bytes], count: int) -> Steps[list[bytes]]:
+    lowest: list[bytes] = []
+    while part := list(islice(names, STEP_KEYS_COUNT)):
+        lowest = sorted(lowest + part)[:count]
+        if len(part) == STEP_KEYS_COUNT:
+            yield
+    return lowest
+
+
+def _holders(store: KeyValueStore, kind: Kind, keys: list[bytes], pace: _Pace) -> Steps[tuple[list[_Entry], int]]:
+    """Return the holders among the keys of one queue in order, and the number of those who wait."""
+    first: list[_Entry] = []
+    count = 0
+    for place in range(0, len(keys), STEP_KEYS_COUNT):
+        records = ((key, store.get(key)) for key in keys[place : place + STEP_KEYS_COUNT])
+        part = [(record.create_revision, key, record.lease) for key, record in records if record is not None]
+        first, count = sorted(first + part)[: limits.LOCK_HOLDERS_COUNT], count + len(part)
+        yield from pace.after(len(part))
+    held_count = min(count, 1) if kind == "election" or count < 2 else holders_count(_value(store, key) for _, key, _ in first)
+    return first[:held_count], count - held_count
 
 
 def _value(store: KeyValueStore, key: bytes) -> bytes:

@@ -33,8 +33,8 @@ ETCD = (
         "C16d",
         "a compacted revision is served",
         "etcd/ranges",
-        "        if store.is_compacted and store.oldest_revision >= revision != store.revision:\n",
-        "        if False:\n",
+        "    if store.is_compacted and store.oldest_revision >= revision != store.revision:\n",
+        "    if False:\n",
         unseen=_NO_ETCD,
     ),
     bug(

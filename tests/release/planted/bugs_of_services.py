@@ -562,7 +562,7 @@ STORE = (
         "C17b",
         "the keys of ended leases are deleted in the order in which the leases ended, which snapshots do not contain",
         "kv/leases",
-        "for lease in sorted(self._ended):",
+        "for lease in self._ended_ids:",
         "for lease in self._ended:",
     ),
     bug(
@@ -606,9 +606,9 @@ STORE = (
     bug(
         "C15a",
         "a read of an earlier revision returns the record before the last change, not before the first one",
-        "kv/history",
-        "events = reversed(",
-        "events = iter(",
+        "kv/store",
+        "if event.key not in changed:",
+        "if True:",
     ),
     bug(
         "C15b",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 from itertools import chain, repeat
+from random import Random
 from typing import Any
 from unittest import TestCase, mock
 
@@ -20,8 +21,9 @@ from hraft.node.interface import Timing
 from hraft.node.service import QUESTION_BYTES
 from hraft.raft.types import Role
 from hraft.server import lease_expiry
-from hraft.server.lease_expiry import LEASE_RETRY_SECONDS, LeaseClock, LeaseTimes
+from hraft.server.lease_expiry import LEASE_RETRY_SECONDS, LeaseTimes
 from hraft.simulation.cluster import Cluster, PendingResult
+from hraft.simulation.hosting.slow_steps import pause_after_each_step
 
 TIMING = Timing(tick_seconds=0.02, heartbeat_interval_ticks=5, election_timeout_ticks=25)
 #: A tick, a commit, and the delivery of their messages.
@@ -131,7 +133,7 @@ class TimeTests(Case):
             1, 3, partial(KeyValueStore, StoreLimits(lease_slice_keys_count=4)), timing=TIMING, encode_result=encode_result
         )
         self.addCleanup(self.cluster.close)
-        with mock.patch.multiple(lease_expiry, LEASES_ENDED_COUNT=10, LEASES_LOOKED_AT_COUNT=30):
+        with mock.patch.multiple(lease_expiry, LEASES_ENDED_COUNT=10):
             leases = [self.cluster.submit(encode_command(GrantLease(2))) for _ in range(50)]
             self.cluster.wait_for(*leases)
             self.grant_large(2, 9)
@@ -227,26 +229,38 @@ class ReignTests(Case):
         self.cluster.wait_for(*grants)
         leases = [grant.result().result.lease for grant in grants]
         clocks = [self.cluster._node(node).running.leases for node in (self.first, self.second)]
-        added_counts: list[int] = []
-
-        def counted(clock: LeaseClock, leadership: Any) -> None:
-            before = len(leadership.deadlines)
-            LeaseClock._add_earlier(clock, leadership)
-            added_counts.append(len(leadership.deadlines) - before)
-
+        for clock in clocks:
+            pause_after_each_step(clock.work, Random(1), lambda: None)
         self.cluster.crash(self.leader, power=False)
-        with mock.patch.object(lease_expiry, "LEASES_LOOKED_AT_COUNT", 10):
-            for clock in clocks:
-                clock._add_earlier = partial(counted, clock)  # type: ignore[method-assign]
-            new = self.new_leader()
-            self.assertAlmostEqual(3.0, self.asked(new, leases[-1]).remaining_seconds, delta=0.1)
-            elected_at = self.cluster.now
-            self.cluster.until(lambda: sum(added_counts) >= 49, "all have a deadline")
-        self.assertLessEqual(max(added_counts), 10)
+        self.cluster.until(lambda: any(clock.work.jobs_count for clock in clocks), "a new leader has begun")
+        [leadership] = [clock._leadership for clock in clocks if clock.work.jobs_count]
+        self.assertLess(len(leadership.deadlines), 50)
+        new = self.new_leader()
+        self.assertAlmostEqual(3.0, self.asked(new, leases[-1]).remaining_seconds, delta=0.1)
+        elected_at = self.cluster.now
         self.cluster.advance(elected_at + 2.5 - self.cluster.now)
         self.assertTrue(all(self.lives(lease, new) for lease in leases))
         self.cluster.advance(1.0)
         self.assertFalse(any(self.lives(lease, new) for lease in leases))
+
+    def test_revoked_leases_are_forgotten_in_steps(self) -> None:
+        """Meanwhile, the others are renewed or expire as always."""
+        clock = self.cluster._node(self.leader).running.leases
+        pause_after_each_step(clock.work, Random(1), lambda: None)
+        renewed, expiring = self.grant(3, b"renewed"), self.grant(3, b"expiring")
+        grants = [self.cluster.submit(encode_command(GrantLease(100))) for _ in range(1_100)]
+        self.cluster.wait_for(*grants)
+        for grant in grants:
+            self.cluster.submit(encode_command(RevokeLease(grant.result().result.lease)))
+        self.cluster.until(lambda: clock._leadership.is_forgetting, "it has begun")
+        self.assertGreater(len(clock._leadership.deadlines), 1_000)
+        for _ in range(4):
+            self.asked(self.leader, renewed)
+            self.cluster.advance(1.0)
+        self.assertLess(len(clock._leadership.deadlines), 100)
+        self.assertEqual([True, False], [self.lives(lease, self.leader) for lease in (renewed, expiring)])
+        self.cluster.advance(3.0)
+        self.assertFalse(self.lives(renewed, self.leader))
 
     def test_leases_continue_after_a_leadership_transfer(self) -> None:
         """The same after a leadership transfer, also for a lease that was granted just before."""

@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest import mock
 
 import msgspec
 
 from hraft.kv.commands import Put, Set, Transaction
+from hraft.kv.store import KeyValueStore
 from hraft.lock_keys import LockHolder, write_holder
+from hraft.long_work import at_once
+from hraft.web.store.locks import _listed
+from tests.support.counted_calls import calls_in
 from tests.support.web_doubles import WireTestCase
 
 ADA = LockHolder("web1", "ada", "backup.sh", 4711, 7.0, "")
@@ -54,3 +59,30 @@ class LocksTests(WireTestCase):
         self.assertEqual(["b/1", "b/2"], [lock["name"] for lock in self.locks("prefix=b/")])
         page = self.answered(200, "GET", "/v1/locks?prefix=b/&limit=1")
         self.assertEqual((2, ["b/1"]), (page["count"], [lock["name"] for lock in page["locks"]]))
+
+    def test_the_work_does_not_depend_on_other_locks(self) -> None:
+        """With a prefix, others are not visited. Without one, they are only counted."""
+
+        def costs() -> tuple[int, int]:
+            with mock.patch.object(KeyValueStore, "get", autospec=True, side_effect=KeyValueStore.get) as get:
+                self.assertEqual(["a"], [each["name"] for each in self.locks("limit=1")])
+            return get.call_count, calls_in(lambda: self.locks("prefix=a"))
+
+        self.take("a")
+        self.take("b")
+        costs()
+        few = costs()
+        for number in range(50):
+            self.take(f"b{number}")
+        self.assertEqual(few, costs())
+
+    def test_small_steps_and_other_keys_change_nothing(self) -> None:
+        """With more keys than leases, the leases are searched instead of the keys."""
+        for name in "dbcabdddb":
+            self.take(name, value=write_holder(ADA, 2))
+        expected = self.answered(200, "GET", "/v1/locks?limit=2")
+        self.assertEqual((6, [0, 1]), (expected["count"], [each["waiting_count"] for each in expected["locks"]]))
+        self.node.put(Set(b"other", b""))
+        with mock.patch("hraft.web.store.locks.STEP_KEYS_COUNT", 2):
+            found = msgspec.json.decode(at_once(_listed(self.node.state_machine, b"", 2)).body)
+        self.assertEqual((6, expected["locks"]), (found["count"], found["locks"]))
