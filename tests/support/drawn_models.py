@@ -194,6 +194,8 @@ def _model(draw, is_pydantic, depth, tag=None, is_top=False):
         namespace |= draw(st.sampled_from([*_MODEL_VALIDATORS, *[lambda: {"__init__": _init}] * (form == "BaseModel")]))()
     options = _options(draw, "ConfigDict" if is_pydantic else form)
     shape = draw(st.sampled_from(["simple", "inherited", "inherited generic", *["generic"] * (not is_top)]))
+    if shape == "inherited generic" and is_pydantic and "dataclass" in form and kinds[attributes[0]].members:
+        shape = "inherited"  # pydantic would take that field for Any, and keep even extra values, whose types keys cannot tell.
     argument = fields[attributes[0]][0]
     if "generic" in shape:
         fields[attributes[0]] = T, fields[attributes[0]][1]
