@@ -10,6 +10,7 @@ import json
 import re
 import sys
 import warnings
+from contextlib import suppress
 from copy import deepcopy
 from itertools import count
 from types import ModuleType, new_class
@@ -194,8 +195,8 @@ def _model(draw, is_pydantic, depth, tag=None, is_top=False):
         namespace |= draw(st.sampled_from([*_MODEL_VALIDATORS, *[lambda: {"__init__": _init}] * (form == "BaseModel")]))()
     options = _options(draw, "ConfigDict" if is_pydantic else form)
     shape = draw(st.sampled_from(["simple", "inherited", "inherited generic", *["generic"] * (not is_top)]))
-    if shape == "inherited generic" and is_pydantic and "dataclass" in form and kinds[attributes[0]].members:
-        shape = "inherited"  # pydantic would take that field for Any, and keep even extra values, whose types keys cannot tell.
+    if shape == "inherited generic" and is_pydantic and "dataclass" in form:
+        shape = "inherited"  # pydantic would take that field for Any, whose type keys cannot tell.
     argument = fields[attributes[0]][0]
     if "generic" in shape:
         fields[attributes[0]] = T, fields[attributes[0]][1]
@@ -332,7 +333,11 @@ def judge(kind, is_pydantic):
             return None, str(found)
         if _shown(found) == of_library(document):
             return _shown(found), ""
-        doubts = reader.check(keys, [key for key, value in keys.items() if isinstance(value, String)]).doubts
+        with suppress(Exception):  # Keys are text, so a mirror is never strict. That can change the model of a union.
+            if _shown(found) == _shown(model.__pydantic_validator__.validate_python(deepcopy(document), strict=False)):
+                return of_library(document), ""
+        strings = [key for key, value in keys.items() if isinstance(value, String)]
+        doubts = reader.check(keys, strings, keys.keys() - strings).doubts
         return _shown(found), " ".join([*reader.warnings, *(f"{key!r}: {doubt}" for key, doubt in doubts.items())])
 
     same_count = named_count = 0

@@ -111,7 +111,8 @@ class Conversion:
         if other.wrong:
             # An error within an extra value is about its type, and not about a field that a validator has filled.
             of_extras = {f"{key}/" for key in self.document.extras}
-            is_better = not self.wrong and all(of_extras.isdisjoint(folders_of(_folder(each.path))) for each in other.wrong)
+            is_of_field = all(of_extras.isdisjoint(folders_of(_folder(each.path))) for each in other.wrong)
+            is_better = is_of_field and (not self.wrong or bool(other.blamed))
         else:
             differences = differing_paths(self.instance, other.instance)
             is_better = bool(self.wrong or (differences and differences - self._noise()))
