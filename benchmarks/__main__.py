@@ -21,7 +21,6 @@ from benchmarks.load import Figure, sequential_posts, wrk
 from benchmarks.million import million
 from benchmarks.more_nodes import more_nodes
 from benchmarks.processes import cpu_seconds, disk_mib, resident_mib
-from benchmarks.responsiveness import responsiveness
 from benchmarks.settings import settings
 from benchmarks.watchers import watching
 from hraft import BlockingClient
@@ -209,7 +208,7 @@ _COMMANDS = {
     each.__name__: each
     for each in (
         *(writes, failover, silent_leader, stability, endurance, restart),
-        *(watches, million, appends, more_nodes, responsiveness, settings),
+        *(watches, million, appends, more_nodes, settings),
     )
 }
 
@@ -218,7 +217,7 @@ def main() -> None:
     if sys.argv[1:2] == ["fleet"]:
         sys.exit(fleet(sys.argv[2:]))
     parser = argparse.ArgumentParser(prog="python -m benchmarks", description=__doc__)
-    parser.add_argument("what", choices=["compare", "fleet", *_COMMANDS], help="fleet has its own options and --help")
+    parser.add_argument("what", choices=["compare", "stalls", "fleet", *_COMMANDS], help="fleet has its own options and --help")
     parser.add_argument("--nodes", type=int, default=3, help="how many nodes the cluster has")
     parser.add_argument("--seconds", type=float, help="how long each load lasts (default: 10; compare: 2)")
     parser.add_argument("--count", type=int, default=3000, help="how many writes one after the other")
@@ -229,12 +228,11 @@ def main() -> None:
     parser.add_argument("--commit", help="endurance: run the nodes of this commit")
     parser.add_argument("--hang-seconds", type=float, default=120.0, help="endurance: how long a call may take with all nodes up")
     parser.add_argument("--entries", type=int, default=1_000_000, help="how many entries the log gets")
-    parser.add_argument("--keys", type=int, help="million (default: 1,000,000), responsiveness (200,000): how many keys")
-    parser.add_argument("--rate", type=float, default=300.0, help="responsiveness: small writes a second of all 64 clients")
-    parser.add_argument("--phase", default="", help="responsiveness: only phases whose names contain this")
+    parser.add_argument("--keys", type=int, default=1_000_000, help="million: how many keys")
+    parser.add_argument("--rows", default="", help="stalls: only the rows whose names contain one of these words")
     parser.add_argument("--value-bytes", type=int, default=32, help="million: how long each value is")
     parser.add_argument("--reactor", default="default", help="as the option of `twist`")
-    parser.add_argument("--systems", default="hraft,etcd", help="compare: hraft, hraft-v3 (etcd's API), etcd, or commits")
+    parser.add_argument("--systems", default="hraft,etcd", help="compare, stalls: hraft, hraft-v3 (etcd's API), etcd, or commits")
     parser.add_argument(
         "--loads", default="write,read,stale read,linearizable read", help="compare: for wrk; also grpc put and grpc range"
     )
@@ -251,7 +249,12 @@ def main() -> None:
     if arguments.what == "fleet":
         parser.error("fleet must come before its options")
     arguments.seconds = arguments.seconds or (2.0 if arguments.what == "compare" else 10.0)
-    arguments.keys = arguments.keys or (200_000 if arguments.what == "responsiveness" else 1_000_000)
+    if arguments.what == "stalls":
+        os.environ.update(GRPC_ENABLE_FORK_SUPPORT="0", GRPC_VERBOSITY="NONE")
+        from benchmarks.stalls.command import stalls  # The other commands do not need gRPC.
+
+        stalls(arguments)
+        return
     if arguments.what == "compare":
         compare(arguments)
         return

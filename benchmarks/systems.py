@@ -88,15 +88,17 @@ class Hraft(System):
     def __init__(self, name: str, folder: Path, checkout: Path = ROOT, reactor: str = "default") -> None:
         super().__init__(name, folder)
         self.checkout = checkout
+        #: The module that runs `twist`, with its arguments.
+        self.twist = ["twisted"]
         self._reactor = reactor
 
     def start(self, nodes_count: int) -> None:
         ports = free_ports(2 * nodes_count)
         self.port = ports[0]
-        environment = {**os.environ, "PYTHONPATH": str(self.checkout)}
+        environment = {**os.environ, "PYTHONPATH": os.pathsep.join(map(str, (self.checkout, ROOT)))}
         for number in range(nodes_count):
             join = ["--join", f"localhost:{self.port}"] if number else []
-            command = [sys.executable, "-m", "twisted", f"--reactor={self._reactor}", "hraft"]
+            command = [sys.executable, "-m", *self.twist, f"--reactor={self._reactor}", "hraft"]
             command += ["--haddr", f"localhost:{ports[2 * number]}", "--raddr", f"localhost:{ports[2 * number + 1]}", *join]
             self._run(f"node{number}", [*command, str(self.folder / f"node{number}")], environment)
             self._wait(partial(self._has_voters, number + 1), f"{number + 1} voters")

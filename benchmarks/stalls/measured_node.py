@@ -1,20 +1,22 @@
-"""`python -m benchmarks.measured_node DIRECTORY ...`: `twist ...` that records its long reactor turns in DIRECTORY/<pid>.
+"""`python -m benchmarks.stalls.measured_node DIRECTORY ...`: `twist ...` that records its long reactor turns in DIRECTORY/<pid>.
 
 A turn is everything between two calls of `epoll_wait`: all that other clients and peers wait for. Its CPU time says what hraft
-does in one go. Its wall time also contains waits for the GIL, for the disk, and for a processor that other processes use.
+does in one go, and depends little on what else the machine does.
 """
 
 from __future__ import annotations
 
+import gc
 import os
 import select
 import sys
+import threading
 import time
 from pathlib import Path
 from typing import Any, NamedTuple, TextIO
 
 #: Shorter turns are not recorded.
-RECORDED_SECONDS = 0.005
+RECORDED_SECONDS = 0.002
 
 
 class Turn(NamedTuple):
@@ -22,7 +24,8 @@ class Turn(NamedTuple):
 
     ended_at: float
     cpu_seconds: float
-    wall_seconds: float
+    #: The part of it for full garbage collections.
+    collection_seconds: float
 
 
 def read_turns(directory: Path, pid: int) -> list[Turn]:
@@ -38,19 +41,26 @@ class _MeasuredPoller:
     def __init__(self, poller: select.epoll, record: TextIO) -> None:
         self._poller = poller
         self._record = record
-        self._began_at = self._began_cpu = 0.0
+        self._began_cpu = self._collection_seconds = self._collection_began = 0.0
+        gc.callbacks.append(self._collected)
+
+    def _collected(self, phase: str, details: dict[str, int]) -> None:
+        if details["generation"] == 2 and threading.current_thread() is threading.main_thread():
+            if phase == "stop":
+                self._collection_seconds += time.thread_time() - self._collection_began
+            self._collection_began = time.thread_time()
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._poller, name)
 
     def poll(self, timeout: float, maximum_count: int) -> list[tuple[int, int]]:
         """Wait for events, as `select.epoll.poll` does."""
-        now, cpu = time.monotonic(), time.thread_time()
-        if self._began_at and now - self._began_at >= RECORDED_SECONDS:
-            self._record.write(f"{now} {cpu - self._began_cpu} {now - self._began_at}\n")
+        cpu_seconds = time.thread_time() - self._began_cpu
+        if self._began_cpu and cpu_seconds >= RECORDED_SECONDS:
+            self._record.write(f"{time.monotonic()} {cpu_seconds} {self._collection_seconds}\n")
             self._record.flush()
         events = self._poller.poll(timeout, maximum_count)
-        self._began_at, self._began_cpu = time.monotonic(), time.thread_time()
+        self._began_cpu, self._collection_seconds = time.thread_time(), 0.0
         return events
 
 
