@@ -11,14 +11,18 @@ from __future__ import annotations
 
 import sys
 from collections import deque
+from collections.abc import Sequence
 
 from hraft.errors import DiskFull, ProposalDropped, QuotaExceeded
+from hraft.long_work import LongWork, Steps
 from hraft.member_names import name_of
 from hraft.node.environment import Environment
 from hraft.node.health import ADVICE, DISK_FULL, QUOTA_EXCEEDED, Alarm, Alarms
+from hraft.node.interface import Quota
 from hraft.node.state_machine import Applier
 from hraft.raft.node import RaftNode
-from hraft.raft.types import size_of
+from hraft.raft.types import Entry, size_of
+from hraft.turn_share import APPLY_TURN_SECONDS
 
 #: A voter that has not responded for this time, and for an election timeout, cannot replace a full one.
 SILENT_SECONDS = 2.0
@@ -49,6 +53,9 @@ class Capacity:
         #: The index and the greatest possible growth of each entry that may not be applied yet, and the sum of these.
         self._pending: deque[tuple[int, int]] = deque()
         self._pending_bytes = 0
+        #: Whether the entries from before this term are still missing from that sum.
+        self._is_counting = False
+        self._counting = LongWork(environment.clock, APPLY_TURN_SECONDS)
         self._alarm_until_seconds = 0.0
         #: The end of the log at the start, until it is applied.
         self._replay_index: int | None = node.state.log.last_index
@@ -77,14 +84,29 @@ class Capacity:
     def leadership_changed(self) -> None:
         """Count the entries that a new leader has not applied yet. After a restart, these may be most of the state."""
         self.update()
+        self.stop()
         self._pending.clear()
         self._pending_bytes = 0
         state = self._node.state
         if state.leadership is not None and self._quota is not None:
             first_index = max(self._applier.applied_id.index + 1, state.log.first_index)
             entries = state.log.between(first_index, state.log.last_index)
-            self._pending_bytes = sum(self._quota.most_growth_bytes(entry.line) for entry in entries)
-            self._pending.append((state.log.last_index, self._pending_bytes))
+            self._is_counting = True
+            self._counting.begin(self._count(self._quota, entries, state.log.last_index))
+
+    def _count(self, quota: Quota, entries: Sequence[Entry], last_index: int) -> Steps[None]:
+        growth_bytes = 0
+        for entry in entries:
+            growth_bytes += quota.most_growth_bytes(entry.line)
+            yield
+        self._pending.appendleft((last_index, growth_bytes))
+        self._pending_bytes += growth_bytes
+        self._is_counting = False
+
+    def stop(self) -> None:
+        """Stop counting entries."""
+        self._counting.stop()
+        self._is_counting = False
 
     def update(self) -> None:
         """Find out how much room the voters have."""
@@ -105,7 +127,8 @@ class Capacity:
             self._pending_bytes -= pending.popleft()[1]
         state_machine, quota_bytes = self._applier.state_machine, self._majority_quota_bytes
         size_bytes = quota.size_bytes(state_machine)
-        if size_bytes + self._pending_bytes < quota_bytes or not quota.may_grow(state_machine, command):
+        has_room = size_bytes + self._pending_bytes < quota_bytes and not self._is_counting
+        if has_room or not quota.may_grow(state_machine, command):
             return
         if size_bytes < quota_bytes:
             raise ProposalDropped("the writes in progress may fill the store up to its quota; try again later")

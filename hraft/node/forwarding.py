@@ -13,6 +13,7 @@ from twisted.python.failure import Failure
 
 from hraft.errors import ChangeRefused, HraftError, NotLeader, OutcomeUnknown, PeerUnreachable, ProposalDropped
 from hraft.member_names import name_of
+from hraft.node.answers import Answers
 from hraft.node.environment import Environment
 from hraft.node.proposals import Applied
 from hraft.node.results import ResultCodec
@@ -44,7 +45,9 @@ class Forwarder:
         applier: Applier,
         codec: ResultCodec,
         when_applied: Callable[[int], Deferred[int]],
+        answers: Answers,
     ) -> None:
+        self._answers = answers
         self._node = node
         self._node_id = environment.node_id
         self._transport = environment.transport
@@ -103,9 +106,13 @@ class Forwarder:
         if applied_term != self._applied_term:
             self._applied_term, self._applied_term_ticks = applied_term, 0
         self._applied_term_ticks += 1
-        if self._unanswered and self._applied_term_ticks > self._heartbeat_interval_ticks:
-            for number in [number for number, (term, _) in self._unanswered.items() if term < applied_term]:
-                self._unanswered.pop(number)[1].cancel()
+        # Once is enough, because later requests have at least this term.
+        if self._unanswered and self._applied_term_ticks == self._heartbeat_interval_ticks + 1:
+            self._answers.each(self._give_up, [number for number, (term, _) in self._unanswered.items() if term < applied_term])
+
+    def _give_up(self, number: int) -> None:
+        if number in self._unanswered:
+            self._unanswered.pop(number)[1].cancel()
 
     def _track(self, response: Deferred[_Response]) -> Deferred[_Response]:
         """Let `tick` end this request with OutcomeUnknown if its leader is replaced."""

@@ -90,7 +90,8 @@ class Timing(msgspec.Struct, frozen=True):
 class SnapshotPolicy(msgspec.Struct, frozen=True):
     """When a node takes a snapshot, how much log it keeps behind it, and in what parts it sends one.
 
-    `chunk_bytes` must not exceed its default.
+    With the default of `log_bytes`, the log of a large key-value store may grow to the size of the store. `chunk_bytes` must not
+    exceed its default.
     """
 
     entries_count: int = limits.SNAPSHOT_ENTRIES_COUNT
@@ -131,6 +132,8 @@ class Precautions(msgspec.Struct, frozen=True):
     needed_log_bytes: int = NEEDED_BYTES
     #: Writes wait when the log has grown by this much while a snapshot is written or loaded.
     log_growth_bytes: int | None = None
+    #: Up to this size, the log between two snapshots may be as large as the state, which `quota` measures.
+    longest_log_bytes: int = 0
     #: During an upgrade, a node checks these commands only after it has applied all acknowledged writes.
     level_depends_on_state: Callable[[bytes], bool] = lambda command: False
     #: Checks the files of the data directory that are no part of the storage. Blocks. Raises StorageFailed.

@@ -14,6 +14,7 @@ from twisted.internet.defer import Deferred
 
 from hraft import limits
 from hraft.errors import OutcomeUnknown, ProposalDropped
+from hraft.node.answers import Answers
 from hraft.raft.types import EntryId
 
 
@@ -35,7 +36,8 @@ class _Proposal(msgspec.Struct, frozen=True):
 class Proposals:
     """The pending proposals of this node."""
 
-    def __init__(self, timeout_seconds: float = limits.PROPOSE_TIMEOUT_SECONDS) -> None:
+    def __init__(self, answers: Answers, timeout_seconds: float = limits.PROPOSE_TIMEOUT_SECONDS) -> None:
+        self._answers = answers
         self._timeout_seconds = timeout_seconds
         self.pending: deque[_Proposal] = deque()
         #: The number of proposals by their result.
@@ -72,28 +74,33 @@ class Proposals:
 
     def expire(self, now: float) -> None:
         """Fail the proposals whose deadline has passed."""
-        while self.pending and (self.pending[0].deferred.called or self.pending[0].deadline <= now):
-            proposal = self.pending.popleft()
-            self.unknown_count += not proposal.deferred.called
-            _fail(
-                proposal,
-                OutcomeUnknown(f"not applied within {self._timeout_seconds:g} s; it may or may not be committed later"),
-            )
+        pending, expired = self.pending, []
+        while pending and (pending[0].deadline <= now or pending[0].deferred.called):
+            proposal = pending.popleft()
+            if not proposal.deferred.called:
+                expired.append(proposal)
+        if expired:
+            reason = f"not applied within {self._timeout_seconds:g} s; it may or may not be committed later"
+            self._fail_all(expired, OutcomeUnknown, reason)
 
     def fail_after(self, index: int, reason: str) -> None:
         """Fail the proposals for entries after `index`, whose outcome this node cannot determine (C5)."""
         overtaken = []
         while self.pending and self.pending[-1].entry_id.index > index:
             overtaken.append(self.pending.pop())
-        self.unknown_count += len(overtaken)
-        for proposal in reversed(overtaken):
-            _fail(proposal, OutcomeUnknown(reason))
+        self._fail_all(overtaken[::-1], OutcomeUnknown, reason)
 
     def fail_until(self, index: int, reason: str) -> None:
         """Fail the proposals for entries up to `index`, which will not be applied one by one."""
+        replaced = []
         while self.pending and self.pending[0].entry_id.index <= index:
-            self.unknown_count += 1
-            _fail(self.pending.popleft(), OutcomeUnknown(reason))
+            replaced.append(self.pending.popleft())
+        self._fail_all(replaced, OutcomeUnknown, reason)
+
+    def _fail_all(self, proposals: list[_Proposal], error: type[OutcomeUnknown], reason: str) -> None:
+        if proposals:
+            self.unknown_count += len(proposals)
+            self._answers.each(lambda proposal: _fail(proposal, error(reason)), proposals)
 
 
 def _fail(proposal: _Proposal, error: ProposalDropped | OutcomeUnknown) -> None:

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from heapq import heapify, heappop, heappush
 from itertools import count
 from math import inf
@@ -17,6 +17,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from hraft import limits
 from hraft.errors import ReadFailed
+from hraft.node.answers import Answers
 from hraft.node.interface import Timing
 from hraft.node.state_machine import Applier
 from hraft.peers.interface import ReadIndex
@@ -37,9 +38,11 @@ class PendingReads:
 
     def __init__(
         self,
+        answers: Answers,
         timeout_seconds: float = limits.READ_TIMEOUT_SECONDS,
         count_limit: int = WAITING_READS_COUNT,
     ) -> None:
+        self._answers = answers
         self._timeout_seconds = timeout_seconds
         self._count_limit = count_limit
         self._ids = count(1)
@@ -90,11 +93,13 @@ class PendingReads:
 
     def confirmed(self, reads: tuple[ReadReady, ...]) -> None:
         """Handle the results of the Raft core."""
-        for ready in reads:
-            if ready.read_index is None:
-                self.fail([ready.read_id], "the leader or its term changed before the read was confirmed; repeat it")
-            else:
-                self.confirm(ready.read_id, ready.read_index)
+        self._answers.each(self._ready, reads)
+
+    def _ready(self, ready: ReadReady) -> None:
+        if ready.read_index is None:
+            self.fail([ready.read_id], "the leader or its term changed before the read was confirmed; repeat it")
+        else:
+            self.confirm(ready.read_id, ready.read_index)
 
     def confirm(self, read_id: int, read_index: int) -> None:
         """Answer a read whose leader was confirmed, now or once its index is applied on this node."""
@@ -113,17 +118,23 @@ class PendingReads:
 
     def fail(self, read_ids: Iterable[int], reason: str) -> None:
         """Fail those of these reads that are still pending."""
-        for read_id in read_ids:
-            read = self._pending.pop(read_id, None)
-            if read is not None:
+
+        def fail(read: _Read) -> None:
+            if not read.deferred.called:
                 read.deferred.errback(ReadFailed(reason))
+
+        if failed := [read for read_id in read_ids if (read := self._pending.pop(read_id, None)) is not None]:
+            self._answers.each(fail, failed)
 
     def applied(self, index: int) -> None:
         """Answer the reads that waited until `index` was applied (R7)."""
         self._applied_index = index
-        while self._unapplied and self._unapplied[0][0] <= index:
-            read_index, read_id = heappop(self._unapplied)
-            self._answer(read_id, read_index)
+        if self._unapplied and self._unapplied[0][0] <= index:
+            self._answers.each(lambda read: self._answer(read[1], read[0]), self._take_applied())
+
+    def _take_applied(self) -> Iterator[tuple[int, int]]:
+        while self._unapplied and self._unapplied[0][0] <= self._applied_index:
+            yield heappop(self._unapplied)
 
     def expire(self, now: float) -> None:
         """Fail the reads whose deadline has passed."""

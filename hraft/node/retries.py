@@ -25,6 +25,7 @@ from hraft.errors import (
     QuotaExceeded,
     ReadFailed,
 )
+from hraft.node.answers import Answers
 from hraft.node.environment import Conditions, Environment
 from hraft.node.state_machine import Applier
 from hraft.raft.node import RaftNode
@@ -70,7 +71,8 @@ class Retries:
     election timeout, too.
     """
 
-    def __init__(self, environment: Environment, conditions: Conditions, contact: Contact) -> None:
+    def __init__(self, environment: Environment, conditions: Conditions, contact: Contact, answers: Answers) -> None:
+        self._answers = answers
         self._clock = environment.clock
         self._conditions = conditions
         self._contact = contact
@@ -118,9 +120,12 @@ class Retries:
 
     def _wake(self, _: bool) -> None:
         waiting, self._waiting = self._waiting, []
-        for request in waiting:
-            if not request.called:  # Its client may have cancelled it.
-                request.callback(None)
+        self._answers.each(_go_on, waiting)
+
+
+def _go_on(request: Deferred[None]) -> None:
+    if not request.called:  # Its client may have cancelled it.
+        request.callback(None)
 
 
 def limited(attempt: Deferred[_T], seconds: float, clock: IReactorTime, late: type[HraftError]) -> Deferred[_T]:
@@ -142,6 +147,12 @@ class _LostCommand(msgspec.Struct, frozen=True):
     result: Deferred[NoReturn]
 
 
+def _fail(failed: tuple[Deferred[NoReturn], HraftError]) -> None:
+    result, error = failed
+    if not result.called:
+        result.errback(error)
+
+
 class LostCommands:
     """Commands whose leader was lost before it responded.
 
@@ -150,8 +161,15 @@ class LostCommands:
     """
 
     def __init__(
-        self, environment: Environment, node: RaftNode, applier: Applier, conditions: Conditions, contact: Contact
+        self,
+        environment: Environment,
+        node: RaftNode,
+        applier: Applier,
+        conditions: Conditions,
+        contact: Contact,
+        answers: Answers,
     ) -> None:
+        self._answers = answers
         self._clock = environment.clock
         self._node = node
         self._applier = applier
@@ -202,13 +220,15 @@ class LostCommands:
         lost, self._lost = [each for each in self._lost if not each.result.called], []
         decided = [each for each in lost if each.term < applied_id.term]
         replicated = self._commands_after(min((each.after_index for each in decided), default=applied_id.index))
+        failed: list[tuple[Deferred[NoReturn], HraftError]] = []
         for each in lost:
             if each.term < applied_id.term and replicated is not None and each.command not in replicated:
-                each.result.errback(ProposalDropped("the leader was lost before it had replicated the command"))
+                failed.append((each.result, ProposalDropped("the leader was lost before it had replicated the command")))
             elif each.term < applied_id.term or is_over or now >= each.deadline:
-                each.result.errback(each.error)
+                failed.append((each.result, each.error))
             else:
                 self._lost.append(each)
+        self._answers.each(_fail, failed)
         self._is_waiting = False
         self._wait()
 

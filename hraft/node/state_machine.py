@@ -61,6 +61,7 @@ class Applier:
         self.entries_since_snapshot_count = 0
         self.bytes_since_snapshot = 0
         self.is_snapshot_due = False
+        self._snapshot_state_bytes = 0
         #: Call `_at_mark` after this entry is applied, see `mark`.
         self._marked_index = 0
         self._at_mark: Callable[[], None] = _do_nothing
@@ -132,7 +133,9 @@ class Applier:
         self.entries_since_snapshot_count += 1
         self.bytes_since_snapshot += len(entry.line)
         policy = self._policy
-        if self.entries_since_snapshot_count >= policy.entries_count or self.bytes_since_snapshot >= policy.log_bytes:
+        if self.entries_since_snapshot_count >= policy.entries_count or (
+            self.bytes_since_snapshot >= policy.log_bytes and self._has_log_outgrown_state()
+        ):
             self.is_snapshot_due = True
         if entry.configuration is not None:
             self._use_configuration(entry.configuration)
@@ -142,6 +145,16 @@ class Applier:
             self._proposals.applied(applied_id, result)
         if applied_id.index == self._marked_index:
             self._at_mark()
+
+    def _has_log_outgrown_state(self) -> bool:
+        """Return whether a snapshot is worth its cost. At a fixed interval, filling a store would take quadratic time."""
+        # The present size counts, too, so that deleting keys soon makes room on the disk.
+        state_bytes = min(self._snapshot_state_bytes, self._state_bytes())
+        return self.bytes_since_snapshot >= min(state_bytes, self._environment.precautions.longest_log_bytes)
+
+    def _state_bytes(self) -> int:
+        quota = self._environment.precautions.quota
+        return 0 if quota is None else quota.size_bytes(self.state_machine)
 
     def _use_configuration(self, configuration: Configuration) -> None:
         self.configuration = configuration
@@ -219,6 +232,7 @@ class Applier:
         """Count from here until the next snapshot."""
         self.entries_since_snapshot_count = self.bytes_since_snapshot = 0
         self.is_snapshot_due = False
+        self._snapshot_state_bytes = self._state_bytes()
 
     def stop(self) -> None:
         """Apply no more entries."""

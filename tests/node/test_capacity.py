@@ -331,3 +331,17 @@ def test_the_size_at_the_start_is_reported_if_a_leader_shortens_the_log():
     sizes = restarted_with_report(old)
     cluster.run(2.0)
     assert [0] == sizes
+
+
+def test_a_new_leader_counts_its_log_in_steps_and_lets_nothing_grow_meanwhile():
+    cluster = Quotas(30, 30, 30)
+    runtime = cluster.the_leader().service._runtime
+    for name in "abc":
+        Outcome(runtime.propose(set_command(name, "1")))
+    runtime.capacity._counting.slice_seconds = 0.0
+    runtime.capacity.leadership_changed()
+    with pytest.raises(ProposalDropped):
+        runtime.propose(set_command("d", "1"))
+    deleting = Outcome(runtime.propose(delete_command("a")))
+    cluster.run(1.0)
+    assert (deleting.error, cluster.write("d", "1").error) == (None, None)

@@ -12,7 +12,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from hraft import limits
 from hraft.errors import LogCorrupted, OutcomeUnknown
+from hraft.node.answers import Answers
 from hraft.node.events import EventLog
+from hraft.node.interface import Precautions, Quota, SnapshotPolicy
 from hraft.node.proposals import Applied, Proposals
 from hraft.node.state_machine import APPLY_TURN_ENTRIES_COUNT, APPLY_TURN_SECONDS, Applier
 from hraft.raft.codec import new_entry
@@ -72,7 +74,7 @@ class ApplyingTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.clock = Clock()
         self.shelf = FakeStorage()
-        self.proposals = Proposals()
+        self.proposals = Proposals(Answers(self.clock))
         self.halted: list[str] = []
         self.heard_count = 0
         self.thread = SimulatedThread(self.clock, 1.0)
@@ -226,3 +228,40 @@ class ApplyingTests(SynchronousTestCase):
         self.assertEqual((3, size_bytes), counted)
         self.applying.restore_now(snapshot_at(9))
         self.assertEqual((0, 0), (self.applying.entries_since_snapshot_count, self.applying.bytes_since_snapshot))
+
+
+class GrowingState:
+    """An applier whose state grows by the size of each entry. It takes each snapshot as soon as it is due."""
+
+    def __init__(self, longest_log_bytes: int, entries_count: int = 10**6) -> None:
+        self.size_bytes, clock = 0, Clock()
+        quota = Quota(10**9, lambda _: self.size_bytes, len, lambda *_: True)
+        environment = environment_for(
+            clock=clock,
+            snapshot_policy=SnapshotPolicy(entries_count, log_bytes=1_000),
+            precautions=Precautions(quota=quota, longest_log_bytes=longest_log_bytes),
+        )
+        self.applier = Applier(environment, RecordingMachine(clock), Proposals(Answers(clock)), lambda: None, EventLog("node0"))
+
+    def log_until_snapshot(self) -> int:
+        """Return the bytes of the log before the next snapshot."""
+        applier = self.applier
+        while not applier.is_snapshot_due:
+            entries = commands(applier.applied_id.index + 1, applier.applied_id.index + 1)
+            self.size_bytes += len(entries[0].line)
+            applier.committed(entries)
+        log_bytes = applier.bytes_since_snapshot
+        applier.snapshot_taken()
+        return log_bytes
+
+
+def test_the_log_between_snapshots_grows_with_the_state_up_to_a_limit() -> None:
+    state = GrowingState(longest_log_bytes=6_000)
+    assert [state.log_until_snapshot() // 1_000 for _ in range(6)] == [1, 1, 2, 4, 6, 6]
+    state.size_bytes = -(10**6)
+    assert state.log_until_snapshot() // 1_000 == 1
+
+
+def test_chosen_limits_hold_for_a_large_state() -> None:
+    for state in (GrowingState(longest_log_bytes=0), GrowingState(10**6, entries_count=5)):
+        assert max(state.log_until_snapshot() for _ in range(20)) < 1_200

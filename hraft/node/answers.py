@@ -1,0 +1,49 @@
+"""One event, such as the loss of the leadership, can end thousands of requests. Each one then runs the code of its client."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from operator import length_hint
+from typing import TypeVar
+
+from twisted.internet.interfaces import IReactorTime
+
+from hraft.long_work import LongWork, Steps
+from hraft.turn_share import REQUESTS_TURN_SECONDS
+
+_T = TypeVar("_T")
+
+
+class Answers:
+    """Ends the waiting requests of a node as far as the turn has time, and the others in later turns."""
+
+    def __init__(self, clock: IReactorTime) -> None:
+        self.work = LongWork(clock, REQUESTS_TURN_SECONDS)
+        self._unfinished: dict[Iterator[object], None] = {}
+
+    def each(self, answer: Callable[[_T], object], requests: Iterable[_T]) -> None:
+        """Call `answer` for each request in order. It must not raise, and must accept one that has ended meanwhile."""
+        if length_hint(requests) == 1:  # The most common case.
+            answer(*requests)
+            return
+        calls = map(answer, requests)
+        self._unfinished[calls] = None
+        self.work.begin(self._steps(calls))
+
+    def _steps(self, calls: Iterator[object]) -> Steps[None]:
+        for _ in calls:
+            yield
+        self._unfinished.pop(calls, None)
+
+    def stop(self) -> None:
+        """Leave the requests that wait now to `finish`."""
+        self.work.stop()
+
+    def finish(self) -> None:
+        """Answer all requests now, because there may be no later turn."""
+        while self._unfinished:
+            self.work.stop()
+            unfinished, self._unfinished = self._unfinished, {}
+            for calls in unfinished:
+                deque(calls, maxlen=0)
