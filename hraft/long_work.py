@@ -41,6 +41,11 @@ def in_turn() -> Steps[None]:
         yield
 
 
+def no_steps() -> Steps[None]:
+    """Do nothing. What waits for these steps continues within the time of their `LongWork`."""
+    yield from ()
+
+
 class _Job:
     __slots__ = ("is_running", "result", "steps", "steps_count")
 

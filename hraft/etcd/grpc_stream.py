@@ -19,6 +19,7 @@ from hraft.http.http2 import Headers, Http2Stream
 from hraft.http.memory import UNCOUNTED_BYTES
 from hraft.http.messages import Request, Response
 from hraft.http.problems import Problem
+from hraft.long_work import LongWork
 from hraft.web.api import Api
 from hraft.web.store.watch_hub import Hub
 
@@ -65,6 +66,8 @@ class Server(Protocol):
     api: Api
     service: EtcdService
     hub: Hub
+    #: The time for the requests in streams of watches. One frame can have a thousand.
+    watch_requests: LongWork
 
 
 def _request_of(stream: Http2Stream, message: bytes = b"") -> Request:

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from dataclasses import replace
-
-from twisted.internet.task import deferLater
+from typing import Any
 
 from hraft import limits
 from hraft.etcd.errors import INTERNAL, UNAUTHENTICATED, UNAVAILABLE, EtcdError, error_of
@@ -17,10 +16,9 @@ from hraft.etcd.watch import GrpcWatch, watch_of
 from hraft.http.http2 import Http2Stream
 from hraft.http.problems import Problem
 from hraft.kv.store import KeyValueStore
+from hraft.long_work import no_steps
 from hraft.web.store.watch_hub import Watcher
 
-#: Requests of one stream that are handled before other clients have their turn.
-TURN_REQUESTS_COUNT = 100
 #: The key and the end of a range together. No key is nearly as long, and a watch keeps them in memory.
 RANGE_BYTES = 4 * limits.KEY_BYTES
 
@@ -34,7 +32,6 @@ class WatchStream(LastingStream):
         #: By the number that the client knows.
         self._watches: dict[int, _Watch] = {}
         self._next_number = 0
-        self._requests_count = 0
         self._send(b"")
 
     @property
@@ -65,8 +62,15 @@ class WatchStream(LastingStream):
 
     # --- requests --------------------------------------------------------------------------------
 
+    def _start(self, work: Coroutine[Any, Any, None]) -> None:
+        began_seconds = self.hub.clock.seconds()
+        super()._start(work)
+        self._server.watch_requests.spend(self.hub.clock.seconds() - began_seconds)
+
     async def handle(self, message: bytes) -> None:
         """Begin or end a watch, or report the progress."""
+        if self._server.watch_requests.is_over:
+            await self._server.watch_requests.start(no_steps())
         try:
             request = decode(WatchRequest, message)
         except ValueError as error:
@@ -82,9 +86,6 @@ class WatchStream(LastingStream):
             await self._report_progress(message)
         if not self._watches:  # Without a watch, the guard does not end this stream when its user is removed.
             self._stream.forget_user()
-        self._requests_count += 1
-        if self._requests_count % TURN_REQUESTS_COUNT == 0:
-            await deferLater(self.hub.clock, 0)
 
     async def _create(self, wanted: WatchCreateRequest, message: bytes) -> None:
         view = watch_of(wanted, self._server.service.header, GrpcWatch)

@@ -10,12 +10,20 @@ from collections.abc import Callable, Iterator
 from enum import IntEnum
 from functools import cache, lru_cache
 from types import UnionType
-from typing import Any, Final, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Any, Final, TypeVar, Union, cast, get_args, get_origin, get_type_hints
 
 import msgspec
 from msgspec import Struct
 
-from hraft.etcd.messages import KeyValue, RangeResponse, ResponseHeader, ResponseTooLarge
+from hraft.etcd.messages import (
+    DeleteRangeResponse,
+    KeyValue,
+    RangeResponse,
+    ResponseHeader,
+    ResponseOp,
+    ResponseTooLarge,
+    TxnResponse,
+)
 from hraft.long_work import Steps, in_turn
 from hraft.web.bodies import STEP_BYTES, STEP_RECORDS_COUNT
 
@@ -124,25 +132,93 @@ def key_value(kv: KeyValue) -> bytes:
     return data + b"\x30" + varint(kv.lease) if kv.lease else data
 
 
-def encode_large(message: Struct, limit_bytes: int) -> Steps[bytes]:
-    """Encode a response in steps, if it has many keys. It cannot be used afterwards. Raises ResponseTooLarge."""
-    if not isinstance(message, RangeResponse) or len(message.kvs) <= STEP_RECORDS_COUNT:
-        return encode(message)
-    kvs, message.kvs = message.kvs, []
-    body, size_bytes = bytearray(encode(message)), 0  # The order of fields does not matter.
-    for number, kv in enumerate(kvs):
-        kvs[number] = None  # type: ignore[call-overload]  # To free all of them at the end would take too long.
-        if len(kv.value) >= STEP_BYTES:
+def framed_in_steps(message: Struct, limit_bytes: int) -> Steps[bytes]:
+    """Like `framed(encode(message))`, for a response of any size. It cannot be used afterwards. Raises ResponseTooLarge."""
+    encoded = _Parts(limit_bytes)
+    yield from encoded.add_message(message)
+    parts, head = encoded.parts, b"\0" + encoded.size_bytes.to_bytes(4, "big")
+    if len(parts) == 1 or encoded.size_bytes <= STEP_BYTES:
+        return b"".join((head, *parts))
+    body = bytearray(head)
+    parts.reverse()
+    while parts:
+        # To free all parts at the end, or to copy the whole body, would take too long.
+        step_end = len(body) + STEP_BYTES
+        while parts and len(body) < step_end:
+            body += parts.pop()
+        yield
+    return cast(bytes, body)
+
+
+class _Parts:
+    """An encoded response in parts, because the size of a nested message comes before it. The order of fields does not matter."""
+
+    def __init__(self, limit_bytes: int) -> None:
+        self.parts: list[bytes] = []
+        self.size_bytes = 0
+        self._limit_bytes = limit_bytes
+        #: What was added since the last pause.
+        self._step_count = self._step_bytes = 0
+
+    def add_message(self, message: Struct) -> Steps[None]:
+        if isinstance(message, TxnResponse):
+            self._add(encode(TxnResponse(message.header, message.succeeded)))
+            for each in message.responses:
+                yield from self._add_field(3, each)
+        elif isinstance(message, ResponseOp):
+            for number, nested in enumerate(msgspec.structs.astuple(message), 1):
+                if nested is not None:
+                    yield from self._add_field(number, nested)
+        elif isinstance(message, RangeResponse) and len(message.kvs) > 1:
+            kvs, message.kvs = message.kvs, []
+            self._add(encode(message))
+            yield from self._add_keys(b"\x12", kvs)
+        elif isinstance(message, DeleteRangeResponse):
+            kvs, message.prev_kvs = message.prev_kvs, []
+            self._add(encode(message))
+            yield from self._add_keys(b"\x1a", kvs)
+        else:
+            self._add(encode(message))
+
+    def _add_field(self, number: int, message: Struct) -> Steps[None]:
+        if self._step_count >= STEP_RECORDS_COUNT or self._step_bytes >= STEP_BYTES:
+            yield from self._pause()
+        place, began_bytes = len(self.parts), self.size_bytes
+        self.parts.append(b"")
+        yield from self.add_message(message)
+        self.parts[place] = varint(number << 3 | _BYTES) + varint(self.size_bytes - began_bytes)
+        self.size_bytes += len(self.parts[place])
+
+    def _add_keys(self, tag: bytes, kvs: list[KeyValue]) -> Steps[None]:
+        step: list[bytes] = []
+        size_bytes = 0
+        kvs.reverse()
+        while kvs:
+            if len(kvs[-1].value) >= STEP_BYTES:
+                yield from in_turn()
+            data = key_value(kvs.pop())  # To free all of them at the end would take too long.
+            step.append(b"%b%b%b" % (tag, varint(len(data)), data))
+            size_bytes += len(data)
+            if not kvs or len(step) >= STEP_RECORDS_COUNT or size_bytes >= STEP_BYTES:
+                self._add(b"".join(step), len(step))
+                step, size_bytes = [], 0
+                if kvs:
+                    yield from self._pause()
+
+    def _add(self, data: bytes, count: int = 1) -> None:
+        self.parts.append(data)
+        self.size_bytes += len(data)
+        self._step_count += count
+        self._step_bytes += len(data)
+        if self.size_bytes > self._limit_bytes:
+            raise ResponseTooLarge
+
+    def _pause(self) -> Steps[None]:
+        is_large = self._step_bytes >= 2 * STEP_BYTES
+        self._step_count = self._step_bytes = 0
+        if is_large:
             yield from in_turn()
-        data = key_value(kv)
-        body += b"\x12%b%b" % (varint(len(data)), data)
-        size_bytes += len(data)
-        if number % STEP_RECORDS_COUNT == 0 or size_bytes > STEP_BYTES:
-            size_bytes = 0
-            if len(body) > limit_bytes:
-                raise ResponseTooLarge
-            yield
-    return bytes(body)
+        yield
 
 
 # --- decoding ---------------------------------------------------------------------------------------

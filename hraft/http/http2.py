@@ -10,7 +10,7 @@ requests mean: an `Application` gets each new stream and returns the `Receiver` 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias, cast
 
 from h2.errors import ErrorCodes
 from h2.events import (
@@ -160,7 +160,7 @@ class Http2Stream:
         self.is_half_closed = False
         #: What was not sent yet.
         self.response_headers: Headers = ()
-        self.unsent = bytearray()
+        self.unsent: bytearray | memoryview = bytearray()
         self.trailers: Headers | None = None
         self.has_begun = False
         #: The client does not read fast enough.
@@ -174,11 +174,29 @@ class Http2Stream:
             return
         if not self.has_begun:
             self.has_begun, self.response_headers = True, headers
-        self.unsent += data
+        if trailers is not None and not self.unsent and len(data) > PORTION_BYTES:
+            self.unsent = memoryview(data)  # A copy would take too long.
+        else:
+            cast(bytearray, self.unsent).extend(data)
         self.trailers = trailers
         if trailers is not None:
             self.unread, self.taken_bytes = bytearray(), 0
         self._connection.wants_to_send(self)
+
+    def take_unsent(self, size_bytes: int) -> bytes:
+        """Remove and return the beginning of `unsent`."""
+        data = bytes(self.unsent[:size_bytes])
+        if isinstance(self.unsent, memoryview):
+            self.unsent = self.unsent[size_bytes:] or bytearray()  # An empty view would keep the response alive.
+        else:
+            del self.unsent[:size_bytes]
+        return data
+
+    @property
+    def held_bytes(self) -> int:
+        """The size of the data in memory. A view keeps the whole response there."""
+        unsent = memoryview(self.unsent.obj) if isinstance(self.unsent, memoryview) else self.unsent
+        return len(self.unread) + self.taken_bytes + len(unsent)
 
     @property
     def is_busy(self) -> bool:
@@ -573,22 +591,21 @@ class Http2Connection(protocol.Protocol):
         """Send as much as the client allows, up to PORTION_BYTES. Return the size."""
         if stream.receiver is None:
             return 0
-        h2, number, unsent, sent_bytes = self._h2, stream.number, stream.unsent, 0
+        h2, number, sent_bytes = self._h2, stream.number, 0
         if stream.response_headers:
             h2.send_headers(number, stream.response_headers)
             stream.response_headers = ()
             self._has_sent = True
-        while unsent and sent_bytes < PORTION_BYTES:
-            size_bytes = min(len(unsent), h2.local_flow_control_window(number), h2.max_outbound_frame_size)
+        while stream.unsent and sent_bytes < PORTION_BYTES:
+            size_bytes = min(len(stream.unsent), h2.local_flow_control_window(number), h2.max_outbound_frame_size)
             if size_bytes <= 0:
                 self._blocked[stream] = None
                 return sent_bytes
-            h2.send_data(number, bytes(unsent[:size_bytes]))
-            del unsent[:size_bytes]
+            h2.send_data(number, stream.take_unsent(size_bytes))
             sent_bytes += size_bytes
             self._has_sent = True
             stream.waiting_since_seconds = None
-        if unsent:
+        if stream.unsent:
             self._ready[stream] = None
         elif stream.trailers is not None:
             if stream.trailers:
@@ -633,7 +650,7 @@ class Http2Connection(protocol.Protocol):
 
     def _count(self, stream: Http2Stream) -> bool:
         """Update the memory budget with the data held for a stream. Return False if the budget is exhausted."""
-        size_bytes = len(stream.unread) + stream.taken_bytes + len(stream.unsent)
+        size_bytes = stream.held_bytes
         if size_bytes == stream.counted_bytes or self._is_closing:
             return True
         all_bytes = self._counted_bytes + size_bytes - stream.counted_bytes

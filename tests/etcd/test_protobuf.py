@@ -6,7 +6,7 @@ import pytest
 from msgspec import Struct
 
 from hraft.etcd import messages as m
-from hraft.etcd.protobuf import decode, encode, encode_large
+from hraft.etcd.protobuf import decode, encode, framed_in_steps
 from hraft.long_work import at_once
 from hraft.web.bodies import STEP_RECORDS_COUNT
 
@@ -126,10 +126,10 @@ def test_a_large_response_in_steps() -> None:
     kvs = [m.KeyValue(b"%d" % number, 1, 1, 1, b"x") for number in range(3 * STEP_RECORDS_COUNT)]
     response = m.RangeResponse(HEADER, kvs, True, 7)
     expected = encode(response)
-    steps = encode_large(response, 10**9)
+    steps = framed_in_steps(response, 10**9)
     next(steps)
-    found = at_once(steps)
+    found = at_once(steps)[5:]
     assert decode(m.RangeResponse, expected[:0] + found).kvs[-1].key == b"%d" % (3 * STEP_RECORDS_COUNT - 1)
     assert len(expected) == len(found)
     with pytest.raises(m.ResponseTooLarge):
-        at_once(encode_large(m.RangeResponse(HEADER, [KV] * 3 * STEP_RECORDS_COUNT), 1000))
+        at_once(framed_in_steps(m.RangeResponse(HEADER, [KV] * 3 * STEP_RECORDS_COUNT), 1000))
