@@ -19,6 +19,8 @@ APPLY_TURN_SECONDS: Final = 0.005
 #: For new changes, and for watchers that lag behind.
 WATCH_TURN_SECONDS: Final = 0.01
 CATCH_UP_TURN_SECONDS: Final = 0.005
+#: For the calls that wait for locks and elections: to wake them, and to search their queues.
+LOCKS_TURN_SECONDS: Final = 0.005
 #: For a single client, or a single large response.
 SLICE_SECONDS: Final = 0.002
 

@@ -4,7 +4,7 @@
     service     what the calls do, independent of JSON and HTTP
     errors      the codes and texts of errors
     ranges      reads of keys, which `transactions` uses, too
-    locks       the calls for locks and elections, which wait in `lock_queues`
+    locks       the calls for locks and elections, which wait in `lock_queues` and search with `queue_order`
     watch       the messages of watches
     gateway     the HTTP paths /v3/..., which pass JSON to the service
 

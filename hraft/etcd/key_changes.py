@@ -5,25 +5,39 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import cast
+from typing import TypeAlias, cast
 
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IReactorTime
 
 from hraft.kv.history import Event
 from hraft.kv.store import KeyValueStore
+from hraft.long_work import LongWork, Steps
 from hraft.node import NodeService
+from hraft.turn_share import LOCKS_TURN_SECONDS
 from hraft.web.store.watch_hub import Interests
 
 #: Events that are kept for a subscription that is busy.
 KEPT_EVENTS_COUNT = 64
+#: Events of the history that are read in one step.
+STEP_EVENTS_COUNT = 256
+
+_Range: TypeAlias = tuple[bytes, bytes | None]
+_Events: TypeAlias = deque[Event | None]
+
+
+def _add(events: _Events, event: Event | None) -> None:
+    if len(events) >= KEPT_EVENTS_COUNT:
+        events.clear()
+        event = None
+    events.append(event)
 
 
 class Subscription:
     """The changes of some keys since it began."""
 
     def __init__(self) -> None:
-        self._events: deque[Event | None] = deque()
+        self._events: _Events = deque()
         self._waiting: Deferred[None] | None = None
 
     async def next(self) -> Event | None:
@@ -33,13 +47,10 @@ class Subscription:
             await self._waiting
         return self._events.popleft()
 
-    def add(self, event: Event | None) -> None:
-        if len(self._events) >= KEPT_EVENTS_COUNT:
-            self._events.clear()
-            event = None
-        self._events.append(event)
-
-    def wake(self) -> None:
+    def deliver(self, events: _Events) -> None:
+        """Add events, and let the call continue that waits for them."""
+        for event in events:
+            _add(self._events, event)
         waiting, self._waiting = self._waiting, None
         if waiting is not None and not waiting.called:
             waiting.callback(None)
@@ -50,12 +61,11 @@ class KeyChanges:
 
     def __init__(self, node: NodeService, clock: IReactorTime) -> None:
         self._node = node
-        self._clock = clock
-        self._subscriptions: dict[Subscription, None] = {}
-        self._interests: Interests[Subscription] = Interests()
-        #: The last revision that the subscriptions have received.
+        self._subscriptions: dict[_Range, dict[Subscription, None]] = {}
+        self._interests: Interests[_Range] = Interests()
+        #: The last revision that was read from the history.
         self._position = 0
-        self._delivery: IDelayedCall | None = None
+        self.delivering = LongWork(clock, LOCKS_TURN_SECONDS)
         node.observe(self)
 
     @property
@@ -63,44 +73,60 @@ class KeyChanges:
         return cast(KeyValueStore, self._node.state_machine)
 
     @contextmanager
-    def of(self, *ranges: tuple[bytes, bytes | None]) -> Iterator[Subscription]:
+    def of(self, *ranges: _Range) -> Iterator[Subscription]:
         """Subscribe to different ranges as in `hraft.kv.commands`. The first events may be older than the subscription."""
         if not self._subscriptions:
             self._position = self._store.revision
         subscription = Subscription()
-        self._subscriptions[subscription] = None
-        for start, end in ranges:
-            self._interests.add(start, end, subscription)
+        for keys in ranges:
+            if keys not in self._subscriptions:
+                self._subscriptions[keys] = {}
+                self._interests.add(*keys, keys)
+            self._subscriptions[keys][subscription] = None
         try:
             yield subscription
         finally:
-            del self._subscriptions[subscription]
-            for start, end in ranges:
-                self._interests.remove(start, end, subscription)
-            if not self._subscriptions and self._delivery is not None:
-                self._delivery.cancel()
-                self._delivery = None
+            for keys in ranges:
+                del self._subscriptions[keys][subscription]
+                if not self._subscriptions[keys]:
+                    del self._subscriptions[keys]
+                    self._interests.remove(*keys, keys)
+            if not self._subscriptions:
+                self.delivering.stop()
 
     def applied(self) -> None:
         """Deliver the changes later, because the calls that continue then use the node."""
-        if self._subscriptions and self._delivery is None:
-            self._delivery = self._clock.callLater(0, self._deliver)
+        if self._subscriptions and not self.delivering.jobs_count:
+            self.delivering.start(self._deliver())
 
     def leading(self, term: int | None) -> None:
         """Do nothing: it does not matter which node leads."""
 
-    def _deliver(self) -> None:
-        store, woken = self._store, dict[Subscription, None]()
-        position, self._position, self._delivery = self._position, store.revision, None
-        if store.kept_revision > position:
-            woken.update(self._subscriptions)
-            for subscription in woken:
-                subscription.add(None)
+    def _deliver(self) -> Steps[None]:
+        """Deliver in rounds, each with all changes that have come during the last one. So fast changes cause no backlog."""
+        while self._position < (revision := self._store.revision):
+            changed: dict[_Range, _Events] = {}
+            self._read_some(changed)
+            while self._position < revision:
+                yield
+                self._read_some(changed)
+            for keys, events in changed.items():
+                for subscription in list(self._subscriptions.get(keys, ())):
+                    subscription.deliver(events)
+                    yield
+
+    def _read_some(self, changed: dict[_Range, _Events]) -> None:
+        """Add the next events of the history to the ranges that contain their keys."""
+        store, events_count = self._store, 0
+        if store.kept_revision > self._position:
+            changed.update((keys, deque([None])) for keys in self._subscriptions)
         else:
-            for change in store.changes_after(position):
+            for change in store.changes_after(self._position):
                 for event in change.events:
-                    for subscription in self._interests.at(event.key):
-                        subscription.add(event)
-                        woken[subscription] = None
-        for subscription in woken:
-            subscription.wake()
+                    for keys in self._interests.at(event.key):
+                        _add(changed.setdefault(keys, deque()), event)
+                events_count += len(change.events)
+                if events_count >= STEP_EVENTS_COUNT:
+                    self._position = change.revision
+                    return
+        self._position = store.revision

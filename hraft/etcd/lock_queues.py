@@ -23,12 +23,14 @@ from twisted.python.failure import Failure
 from hraft import errors
 from hraft.etcd.errors import EXHAUSTED, UNAVAILABLE, UNKNOWN, EtcdError, error_of
 from hraft.etcd.key_changes import KeyChanges
+from hraft.etcd.queue_order import Queued, QueueOrders, present_record, queue_of
 from hraft.kv.commands import Command, Compare, DeleteRange, Once, OpenSession, Put, Transaction, encode_command
-from hraft.kv.ranges import prefix_end
 from hraft.kv.records import Record
 from hraft.kv.results import NotDone, PutDone, Refused, Result, SessionOpened, Transacted, result_of
 from hraft.kv.store import KeyValueStore
+from hraft.long_work import LongWork, Steps, in_turn
 from hraft.node import NodeService
+from hraft.turn_share import LOCKS_TURN_SECONDS
 from hraft.web.plans import submit_and_apply
 
 _log = Logger()
@@ -38,19 +40,12 @@ T = TypeVar("T")
 WAITING_CALLS_COUNT = 10_000
 #: The pause before a request that has found no leader is repeated.
 RETRY_SECONDS = 0.5
-#: Keys of a queue that are read in one turn of the reactor.
-_STEP_KEYS_COUNT = 1_000
 #: The last calls that have got a lock, and are remembered.
 _GRANTED_COUNT = 10_000
 #: No user can have this name. So these sessions have their own share, and no user can write in them.
 _SESSION_OWNER = "etcd locks"
 #: Errors that end when the cluster has a leader again.
 _PASSING: Final = (errors.NotLeader, errors.ProposalDropped, errors.ReadFailed, errors.PeerUnreachable, errors.OutcomeUnknown)
-
-
-def queue_of(name: bytes) -> tuple[bytes, bytes]:
-    """Return the range of the keys of a lock or an election."""
-    return name + b"/", prefix_end(name + b"/")
 
 
 def _stopped() -> EtcdError:
@@ -66,6 +61,9 @@ class LockQueues:
         self._node = node
         self._clock = clock
         self._changes = KeyChanges(node, clock)
+        self._orders = QueueOrders(lambda: self._store)
+        self._searching = LongWork(clock, LOCKS_TURN_SECONDS)
+        self._stopping = LongWork(clock, LOCKS_TURN_SECONDS)
         self._tasks: dict[Deferred[Any], None] = {}
         self._is_stopped = False
         #: Sessions without a put in progress, each with its next serial.
@@ -88,8 +86,11 @@ class LockQueues:
     def stop(self) -> None:
         """End all calls, so that their clients use another node."""
         self._is_stopped = True
-        for task in list(self._tasks):
-            task.cancel()
+        self._stopping.begin(_cancel_all(list(self._tasks)))
+
+    def when_stopped(self) -> Deferred[None]:
+        """After `stop`, fire when all calls have ended, and have asked the node to delete their keys."""
+        return self._stopping.begin(in_turn())
 
     def _start(self, work: Coroutine[Any, Any, T]) -> Deferred[T]:
         """Run work that ends when the node stops."""
@@ -152,6 +153,8 @@ class LockQueues:
         try:
             own = await joined
             await self._wait_until_first(name, put.key, own)
+            if self._is_stopped:  # The calls before this one have left because of the stop.
+                raise _stopped()
             check_user()
         except Exception:
             joining.addCallback(leave)
@@ -212,7 +215,7 @@ class LockQueues:
     async def _wait_until_first(self, name: bytes, key: bytes, own: Record) -> None:
         while True:
             self._check_is_queued(key, own)
-            before = await self._find(name, lambda created: created < own.create_revision, max)
+            before = await self._find(name, own.create_revision)
             if before is None:
                 break
             with self._changes.of((key, None), (before[0], None)) as changes:
@@ -224,8 +227,7 @@ class LockQueues:
         self._check_is_queued(key, own)
 
     def _is_there(self, key: bytes, record: Record) -> bool:
-        present = self._store.get(key)
-        return present is not None and present.create_revision == record.create_revision
+        return present_record(self._store, key, record.create_revision) is not None
 
     def _check_is_queued(self, key: bytes, own: Record) -> None:
         # The keys of a large lease are deleted some time after its end.
@@ -242,22 +244,16 @@ class LockQueues:
         command = Transaction((Compare(key, "mod_revision", "=", own.mod_revision),), (deletion,))
         await self._with_retries(lambda: self.submit(command))
 
-    async def _find(self, name: bytes, wanted: Callable[[int], bool], choose: Any) -> tuple[bytes, Record] | None:
-        """Return the key of a queue with the `min` or `max` of the wanted create revisions, as it is at this call."""
-        start, end = queue_of(name)
-        found, store = None, self._store
-        for number, pair in enumerate(store.range_as_of_now(start, end, store.count(start, end)), 1):
-            if wanted(pair[1].create_revision):
-                found = pair if found is None else choose(found, pair, key=lambda each: each[1].create_revision)
-            if number % _STEP_KEYS_COUNT == 0:
-                await deferLater(self._clock, 0)
-        return found
+    async def _find(self, name: bytes, before: int | None) -> Queued | None:
+        """Return the last key of a queue before a revision, or without a revision the first key, as it is at the return."""
+        found = self._searching.run(self._orders.find(name, before))
+        return await found if isinstance(found, Deferred) else found
 
     # --- observing -------------------------------------------------------------------------------
 
-    async def first(self, name: bytes) -> tuple[bytes, Record] | None:
+    async def first(self, name: bytes) -> Queued | None:
         """Return the key that leads an election, by the data of this node."""
-        return await self._find(name, lambda _: True, min)
+        return await self._find(name, None)
 
     def observe(self, name: bytes, send: Callable[[int, bytes, Record], Awaitable[None]]) -> Deferred[None]:
         """Call `send(revision, key, record)` with the leader's key and with each change of it, until this is cancelled.
@@ -268,19 +264,27 @@ class LockQueues:
 
     async def _observe(self, name: bytes, send: Callable[[int, bytes, Record], Awaitable[None]]) -> None:
         last = None
-        with self._changes.of(queue_of(name)) as changes:
-            while True:
-                revision, leader = self._store.revision, await self.first(name)
+        while True:
+            leader = await self.first(name)
+            revision = self._store.revision
+            # While there is a leader, the other candidates do not matter.
+            with self._changes.of(queue_of(name) if leader is None else (leader[0], None)) as changes:
                 if leader is not None and leader != last:
                     last = leader
                     await send(revision, *leader)
                 while (event := await changes.next()) is not None:
-                    if event.revision <= revision or (leader is not None and event.key != leader[0]):
+                    if event.revision <= revision:
                         continue
                     if leader is None or event.record is None:
                         break
                     last = event.key, event.record
                     await send(event.revision, *last)
+
+
+def _cancel_all(tasks: list[Deferred[Any]]) -> Steps[None]:
+    for task in tasks:
+        task.cancel()
+        yield
 
 
 def _log_defect(failure: Failure) -> None:

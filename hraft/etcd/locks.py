@@ -12,7 +12,6 @@ from twisted.python.failure import Failure
 
 from hraft.errors import LeaseNotFound, LoginNeeded
 from hraft.etcd.errors import INTERNAL, UNAVAILABLE, UNKNOWN, EtcdError, check_key, error_of
-from hraft.etcd.lock_queues import queue_of
 from hraft.etcd.messages import (
     CampaignRequest,
     CampaignResponse,
@@ -26,6 +25,7 @@ from hraft.etcd.messages import (
     ResignRequest,
     UnlockRequest,
 )
+from hraft.etcd.queue_order import queue_of
 from hraft.etcd.ranges import key_value
 from hraft.etcd.service import EtcdCall, EtcdService
 from hraft.etcd.watch import NO_LEADER
@@ -136,10 +136,10 @@ def current_leader(service: EtcdService, message: LeaderRequest, request: Reques
 
     async def ask(node: NodeService) -> LeaderResponse:
         await node.confirm_read()
-        header, first = service.header(), await service.queues.first(message.name)
+        first = await service.queues.first(message.name)
         if first is None:
             raise EtcdError(UNKNOWN, "election: no leader")
-        return LeaderResponse(header, key_value(*first))
+        return LeaderResponse(service.header(), key_value(*first))
 
     return Call(ask, (Keys(*queue_of(message.name)),))
 
