@@ -15,6 +15,8 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 RENEWALS_TURN_SECONDS: Final = 0.02
 REQUESTS_TURN_SECONDS: Final = 0.01
 TLS_TURN_SECONDS: Final = 0.01
+#: For what happens to the connections of clients: they can be read or written, are lost, or time out.
+CONNECTIONS_TURN_SECONDS: Final = 0.01
 APPLY_TURN_SECONDS: Final = 0.005
 #: For new changes, and for watchers that lag behind.
 WATCH_TURN_SECONDS: Final = 0.01

@@ -14,6 +14,7 @@ class ObserveStream(LastingStream):
     """One request and any number of responses. For the guard, it is a response that it can abort."""
 
     when_ended: Callable[[], object] | None = None
+    is_revoked = False
     _observation: Observation | None = None
 
     @property
@@ -67,7 +68,10 @@ class ObserveStream(LastingStream):
         return self._stream.is_full
 
     def send(self, data: bytes) -> None:
-        self._send(data)
+        if self.is_revoked:
+            self.abort()
+        else:
+            self._send(data)
 
     def _failed(self, error: EtcdError) -> bytes:
         self._fail(error)

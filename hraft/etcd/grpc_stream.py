@@ -66,7 +66,7 @@ class Server(Protocol):
     api: Api
     service: EtcdService
     hub: Hub
-    #: The time for the requests in streams of watches. One frame can have a thousand.
+    #: The time to begin and end watches. One frame can have a thousand requests, and one stream all watches.
     watch_requests: LongWork
 
 

@@ -16,7 +16,7 @@ from hraft.etcd.watch import GrpcWatch, watch_of
 from hraft.http.http2 import Http2Stream
 from hraft.http.problems import Problem
 from hraft.kv.store import KeyValueStore
-from hraft.long_work import no_steps
+from hraft.long_work import Steps, no_steps
 from hraft.web.store.watch_hub import Watcher
 
 #: The key and the end of a range together. No key is nearly as long, and a watch keeps them in memory.
@@ -57,8 +57,8 @@ class WatchStream(LastingStream):
 
     def _remove_all(self) -> None:
         watches, self._watches = self._watches, {}
-        for watch in watches.values():
-            watch.remove()
+        if watches:
+            self._server.watch_requests.begin(_remove_each(watches))
 
     # --- requests --------------------------------------------------------------------------------
 
@@ -163,6 +163,7 @@ class _Watch:
         self.view = view
         self.watcher: Watcher | None = None
         self.when_ended: Callable[[], object] | None = None
+        self.is_revoked = False
 
     def begin(self, store: KeyValueStore, since: int | None) -> None:
         """Send the changes after this revision of the store, or new ones only."""
@@ -193,13 +194,22 @@ class _Watch:
         return self._owner.is_full
 
     def send(self, data: bytes) -> None:
-        self._owner.send(data)
+        if self.is_revoked:
+            self.abort()
+        else:
+            self._owner.send(data)
 
     def end(self, last: bytes) -> None:
         """The hub has ended this watch. Without a last message, the client has to use another node."""
         self._owner.forget(self)
         self.remove()
         if last:
-            self._owner.send(last)
+            self.send(last)
         else:
             self._owner.interrupt(STOPPED)
+
+
+def _remove_each(watches: dict[int, _Watch]) -> Steps[None]:
+    while watches:
+        watches.popitem()[1].remove()
+        yield

@@ -161,6 +161,7 @@ class _Parts:
         self._step_count = self._step_bytes = 0
 
     def add_message(self, message: Struct) -> Steps[None]:
+        """Add the fields of a message, and empty its lists."""
         if isinstance(message, TxnResponse):
             self._add(encode(TxnResponse(message.header, message.succeeded)))
             for each in message.responses:

@@ -51,7 +51,7 @@ from hraft.http.problems import Problem, stopping, too_slow
 from hraft.http.request_parser import RequestParser
 from hraft.http.resource import ApiResource
 from hraft.http.streams import StreamedResponse, Streaming
-from hraft.http.turns import Renewals, Scheduler
+from hraft.http.turns import ConnectionEvents, Renewals, Scheduler
 from hraft.net.sockets import enable_options, limit_unsent, send
 from hraft.turn_share import SLICE_SECONDS, DeferredCall
 
@@ -94,6 +94,7 @@ class Site(Protocol):
     clock: IReactorTime
     scheduler: Scheduler
     renewals: Renewals
+    events: ConnectionEvents
     memory: MemoryBudget
     common: ServerHeaders
     admission: Admission
@@ -158,6 +159,7 @@ class HttpConnection(protocol.Protocol):
         self._site = site
         self._clock = site.clock
         self._scheduler = site.scheduler
+        self.events = site.events
         self._memory = site.memory
         self._refusal = refusal
         self._is_guest = is_guest
@@ -170,7 +172,7 @@ class HttpConnection(protocol.Protocol):
         self._state = IDLE
         #: When the node began to wait for the client, in the states IDLE and RECEIVING.
         self._waiting_since_seconds = 0.0
-        self._timer: IDelayedCall | None = None
+        self._timer: IDelayedCall | DeferredCall | None = None
         self._has_asked = False
         #: Has taken over the connection, if the client uses HTTP/2.
         self._successor: Http2Connection | None = None
@@ -283,7 +285,7 @@ class HttpConnection(protocol.Protocol):
 
         If the client `is_fresh`, its first request is probably in transit. It gets a response and not a closed connection.
         """
-        if self._current_request is not None:
+        if self._current_request is not None or self._rest:
             self._is_last = True
         elif self._requests.size_bytes or self._requests.headers is not None:
             self.refuse(stopping())
@@ -574,7 +576,9 @@ class HttpConnection(protocol.Protocol):
 
     def _continue_sending(self) -> None:
         self._later = None
+        began_seconds = self._clock.seconds()
         self.resumeProducing()
+        self._scheduler.spend(self._clock.seconds() - began_seconds)
 
     def _count(self) -> bool:
         """Update the memory budget with the data held for this client. Return False if the budget is exhausted."""
@@ -610,8 +614,9 @@ class HttpConnection(protocol.Protocol):
         self._waiting_since_seconds = now
         self._site.waits_for(self, self._standing)
         if self._timer is None:
-            self._timer = self._clock.callLater(self._timeout_seconds, self._close_idle_connection)
-        elif is_receiving and self._timer.getTime() > now + self._timeout_seconds:  # An earlier timer restarts itself.
+            self._start_timer(self._timeout_seconds, self._close_idle_connection)
+        elif is_receiving and not isinstance(self._timer, DeferredCall) and self._timer.getTime() > now + self._timeout_seconds:
+            # An earlier timer restarts itself.
             self._timer.reset(self._timeout_seconds)
 
     def _progressed(self) -> None:
@@ -628,27 +633,28 @@ class HttpConnection(protocol.Protocol):
 
         The timer is not rescheduled for each request, so it can fire early.
         """
-        self._timer = None
         if self._state not in (IDLE, RECEIVING):
             return
         seconds_left = self._waiting_since_seconds + self._timeout_seconds - self._clock.seconds()
         if seconds_left > 0:
-            self._timer = self._clock.callLater(seconds_left, self._close_idle_connection)
+            self._start_timer(seconds_left, self._close_idle_connection)
         elif self._state is RECEIVING:
             self.refuse(too_slow())
         else:
             self._close()
 
     def _start_timer(self, seconds: float, function: Callable[[], object]) -> None:
-        """Replace the timer, because the connection is closing."""
-
-        def due() -> None:
-            self._timer = None
-            function()
-
+        """Replace the timer."""
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = self._clock.callLater(seconds, due)
+        self._timer = self._clock.callLater(seconds, self._timer_due, function)
+
+    def _timer_due(self, function: Callable[[], object]) -> None:
+        self._timer = None
+        if self.events.is_over:
+            self._timer = self.events.later(partial(self._timer_due, function))
+        else:
+            self.events.handle(function)
 
     # --- back-pressure ---------------------------------------------------------------------------
 
@@ -733,14 +739,17 @@ class Http1Stream(StreamedResponse):
             producer.pauseProducing()
 
     def write(self, data: bytes) -> None:
-        if data:  # An empty chunk would end the response.
+        if data and not self.is_revoked:  # An empty chunk would end the response.
             send(self.transport, chunk(data) if self.is_chunked else data)
 
     def write_framed(self, data: bytes) -> None:
-        if data:
+        if data and not self.is_revoked:
             send(self.transport, data)
 
     def finish(self) -> None:
+        if self.is_revoked:
+            self.abort()
+            return
         self._producer = None
         if self.is_chunked:
             send(self.transport, b"0\r\n\r\n")

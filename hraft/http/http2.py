@@ -9,7 +9,8 @@ requests mean: an `Application` gets each new stream and returns the `Receiver` 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import OrderedDict
+from collections.abc import Callable, Iterable
 from typing import Any, Final, Protocol, TypeAlias, cast
 
 from h2.errors import ErrorCodes
@@ -39,6 +40,7 @@ from hraft.http.memory import UNCOUNTED_BYTES, MemoryBudget
 from hraft.http.messages import Sender, address_of
 from hraft.http.problems import NOT_DONE, Problem, retry_later, too_slow
 from hraft.http.turns import Scheduler
+from hraft.long_work import Steps
 from hraft.net.sockets import enable_options, lose_after, send
 from hraft.turn_share import SLICE_SECONDS, DeferredCall
 
@@ -240,6 +242,7 @@ class Http2Connection(protocol.Protocol):
         self._visit: IDelayedCall | None = None
         self._clock = site.clock
         self._scheduler = site.scheduler
+        self._endings = site.scheduler.endings
         self._memory = site.memory
         self._application = application
         self._h2 = H2State(HEADERS_BYTES, STREAM_WINDOW_BYTES)
@@ -273,7 +276,7 @@ class Http2Connection(protocol.Protocol):
 
         # --- sending
         #: Streams that have something to send, and may be allowed to. The next one is the first.
-        self._ready: dict[Http2Stream, None] = {}
+        self._ready: OrderedDict[Http2Stream, None] = OrderedDict()
         #: Streams that wait for a larger window.
         self._blocked: dict[Http2Stream, None] = {}
         self._is_send_planned = False
@@ -327,8 +330,9 @@ class Http2Connection(protocol.Protocol):
         streams, self._streams = self._streams, {}
         for stream in streams.values():
             self._memory.shared_streams_count -= stream.shares_count
-            stream.shares_count = 0
-            stream.close()
+            stream.shares_count, stream.is_over = 0, True
+        if streams:
+            self._endings.begin(_close_all(streams))
         self._memory.hold(self, 0)
 
     @property
@@ -370,9 +374,8 @@ class Http2Connection(protocol.Protocol):
         # Not with `h2`, which would end the streams, too.
         goodbye = GoAwayFrame(0, self._h2.highest_inbound_stream_id, ErrorCodes.NO_ERROR)
         send(self.transport, self._h2.data_to_send() + goodbye.serialize())
-        for stream in list(self._streams.values()):
-            if stream.receiver is not None:
-                stream.receiver.stopping()
+        if self._streams:
+            self._endings.begin(_stop_all(list(self._streams.values())))
         self._close_if_finished()
 
     def refuse(self, problem: Problem) -> None:
@@ -503,7 +506,7 @@ class Http2Connection(protocol.Protocol):
             limit = f"{OWN_STREAMS_COUNT} for each connection, and {SHARED_STREAMS_COUNT} more for all of them"
             receiver.refuse(retry_later("memory_full", f"the limit of open calls is reached: {limit}", outcome=NOT_DONE))
         if self._timer is None:
-            self._timer = self._clock.callLater(CHECK_SECONDS, self._check_streams)
+            self._timer = self._clock.callLater(CHECK_SECONDS, self._check_due)
 
     def _take(self, number: int, stream: Http2Stream | None, event: DataReceived) -> None:
         size_bytes = event.flow_controlled_length or 0
@@ -563,18 +566,19 @@ class Http2Connection(protocol.Protocol):
         self._is_send_planned = False
         if self._is_closing:
             return
+        until_seconds, has_time = self._clock.seconds() + SLICE_SECONDS, True
         for _ in range(PORTIONS_COUNT):
-            if not self._ready or self._is_full:
+            if not (self._ready and has_time) or self._is_full:
                 break
             sent_bytes, is_for_user = 0, False
-            while self._ready and sent_bytes < PORTION_BYTES:
-                stream = next(iter(self._ready))
-                del self._ready[stream]
+            while self._ready and has_time and sent_bytes < PORTION_BYTES:
+                stream, _ = self._ready.popitem(last=False)
                 portion_bytes = self._send_portion(stream)
                 sent_bytes += portion_bytes
                 if portion_bytes and stream.sender.is_user:
                     is_for_user = True
                 self._count(stream)
+                has_time = not self._ready or self._clock.seconds() < until_seconds
             if sent_bytes:
                 self._has_progressed = True
                 # Errors have no data. A stream that stays open after a response may be one for renewals.
@@ -664,16 +668,22 @@ class Http2Connection(protocol.Protocol):
         """See `Http2Stream.unadmitted_bytes`."""
         return sum(len(stream.unread) for stream in self._streams.values() if not stream.is_admitted)
 
-    def _check_streams(self) -> None:
+    def _check_due(self) -> None:
+        self._timer = None
+        self._endings.begin(self._check_streams())
+
+    def _check_streams(self) -> Steps[None]:
         """Reset streams whose client does not send the rest of a message, or does not read a complete response.
 
         A response without a known end can wait for its client, unless memory is getting short.
         """
-        self._timer = None
         now = self._clock.seconds()
         has_progressed, self._has_progressed = self._has_progressed, False
         is_short = not self._memory.has_room(self._memory.limit_bytes // 2)
         for stream in list(self._streams.values()):
+            yield
+            if stream.is_over:
+                continue
             is_unread = stream.unsent and (is_short or stream.trailers is not None)
             if not (is_unread or (stream.unread and stream.is_reading)):
                 stream.waiting_since_seconds = None
@@ -684,8 +694,8 @@ class Http2Connection(protocol.Protocol):
                     self.reset(stream)
                 else:
                     stream.receiver.refuse(too_slow())
-        if self._streams and not self._is_closing:
-            self._timer = self._clock.callLater(CHECK_SECONDS, self._check_streams)
+        if self._streams and self._timer is None:
+            self._timer = self._clock.callLater(CHECK_SECONDS, self._check_due)
 
     def _waits_for_others(self, stream: Http2Stream) -> bool:
         """Return whether only the other responses of the connection keep a stream from sending, or from receiving."""
@@ -708,3 +718,18 @@ class Http2Connection(protocol.Protocol):
 
     def stopProducing(self) -> None:
         """Do nothing: `connectionLost` follows."""
+
+
+def _close_all(streams: dict[int, Http2Stream]) -> Steps[None]:
+    # The last one first: a call that leaves the queue of a lock would wake the next one, which has to leave, too.
+    while streams:
+        streams.popitem()[1].close()
+        if streams:
+            yield
+
+
+def _stop_all(streams: Iterable[Http2Stream]) -> Steps[None]:
+    for stream in streams:
+        if stream.receiver is not None:
+            stream.receiver.stopping()
+        yield

@@ -217,18 +217,20 @@ class _Exchange(StreamedResponse):
         self._request.registerProducer(producer, True)
 
     def write(self, data: bytes) -> None:
-        if self._request is not None:
+        if self._request is not None and not self.is_revoked:
             self._request.write(data)
 
     def write_framed(self, data: bytes) -> None:
         if not self.is_chunked:
             self.write(data)
-        elif self._request is not None:
+        elif self._request is not None and not self.is_revoked:
             # twisted.web makes a chunk of each write, but clients of etcd expect one for each message, however large.
             self.transport.write(data)
 
     def finish(self) -> None:
-        if self._request is not None:
+        if self.is_revoked:
+            self.abort()
+        elif self._request is not None:
             if self._producer is not None:
                 self._producer = None
                 self._request.unregisterProducer()

@@ -30,7 +30,8 @@ from hraft.http.http1 import Answering, Connection, HttpConnection, ServerHeader
 from hraft.http.http2 import PREFACE, Http2Connection
 from hraft.http.memory import MemoryBudget
 from hraft.http.problems import NOT_DONE, Problem, retry_later, stopping
-from hraft.http.turns import Renewals, Scheduler
+from hraft.http.turns import ConnectionEvents, Renewals, Scheduler
+from hraft.long_work import Steps
 from hraft.net.sockets import ACCEPTED_CONNECTIONS_COUNT, close_now
 
 _WARNING_INTERVAL_SECONDS = 60.0
@@ -76,6 +77,7 @@ class HttpSite(ServerFactory):
         self.clock = clock
         self.scheduler = Scheduler(clock)
         self.renewals = Renewals(clock)
+        self.events = ConnectionEvents(clock)
         self.memory = MemoryBudget()
         self.api = api
         self.common = ServerHeaders(api.cluster)
@@ -99,9 +101,13 @@ class HttpSite(ServerFactory):
         for part in self.api.streaming:
             if not part.is_open_after_removal:
                 part.stop()
-        for connection in list(self._connections):
-            if isinstance(connection, Http2Connection):
-                connection.finish(False)
+        self.scheduler.endings.begin(self._finish([each for each in self._connections if isinstance(each, Http2Connection)]))
+
+    def _finish(self, connections: list[Connection]) -> Steps[None]:
+        for connection in connections:
+            if connection in self._connections or connection in self._guests:
+                connection.finish(self._is_fresh(connection.turn))
+                yield
 
     def drained(self) -> Deferred[None]:
         """Stop gracefully: close idle connections and fire when the last response has been sent.
@@ -113,8 +119,7 @@ class HttpSite(ServerFactory):
             self._drained = []
             for part in self.api.streaming:
                 part.stop()
-            for connection in (*self._connections, *self._guests):
-                connection.finish(self._is_fresh(connection.turn))
+            self.scheduler.endings.begin(self._finish([*self._connections, *self._guests]))
         self._drained.append(deferred)
         self._check_drained()
         return deferred
@@ -155,8 +160,14 @@ class HttpSite(ServerFactory):
             self.renewals.release()
             self.renewals.later(function)
 
+        def after_reading() -> None:
+            if self.events.is_behind:
+                self.events.later(lambda: self.scheduler.later(after_requests))
+            else:
+                self.scheduler.later(after_requests)
+
         # The reactor reads its sockets once. Then the renewals of gRPC wait among the other requests.
-        self.clock.callLater(0, self.scheduler.later, after_requests)
+        self.clock.callLater(0, after_reading)
 
     def admits_guest(self, data: bytes) -> bool:
         """Return whether a guest is served, from its first bytes."""
@@ -217,6 +228,8 @@ class HttpSite(ServerFactory):
         else:
             self._connections[connection] = None
             self.memory.share_among(len(self._connections))
+        if self.is_stopping and isinstance(connection, Http2Connection):  # It has taken over from one that waited for its end.
+            self.scheduler.endings.start(self._finish([connection]))
 
     def closed(self, connection: Connection) -> None:
         """Remove a connection that was closed."""

@@ -40,6 +40,8 @@ class StreamedResponse(Protocol):
     is_chunked: bool
     #: Called when the response has ended or the client has disconnected.
     when_ended: Callable[[], object] | None
+    #: Set when the user has lost the permission. Until `abort` follows, nothing is sent, not even the end of the response.
+    is_revoked: bool = False
 
     def register(self, producer: IPushProducer) -> None:
         """Pause and resume a producer as the client reads. Stop it when the client has disconnected."""

@@ -20,7 +20,14 @@ from hraft import limits
 from hraft.errors import ProposalDropped
 from hraft.http.messages import Request
 from hraft.long_work import LongWork
-from hraft.turn_share import RENEWALS_TURN_SECONDS, REQUESTS_TURN_SECONDS, SLICE_SECONDS, DeferredCall, TurnShare
+from hraft.turn_share import (
+    CONNECTIONS_TURN_SECONDS,
+    RENEWALS_TURN_SECONDS,
+    REQUESTS_TURN_SECONDS,
+    SLICE_SECONDS,
+    DeferredCall,
+    TurnShare,
+)
 
 #: A single client has no others to wait for, and waiting costs a fifth of a read. So after a turn with one response, the next
 #: ones are sent immediately: twice as many after each such turn, up to this limit.
@@ -40,6 +47,8 @@ class Scheduler(TurnShare):
         super().__init__(clock, limit_seconds)
         #: For expensive responses.
         self.long_work = LongWork(clock, SLICE_SECONDS, REQUESTS_TURN_SECONDS)
+        #: For ending many connections, streams or watches. The slice is short: sockets are closed in the next turn.
+        self.endings = LongWork(clock, SLICE_SECONDS)
         #: What the next turn will send.
         self._unsent: deque[Callable[[], object]] = deque()
         #: Number of responses that are sent immediately, and what it was after the last turn.
@@ -58,10 +67,15 @@ class Scheduler(TurnShare):
                 self._wake()
 
     def _send_all(self) -> int:
-        """Send the responses that wait, and return their number."""
+        """Send the responses that wait, as far as there is time, and return their number."""
         unsent, count = self._unsent, len(self._unsent)
-        while unsent:
+        if count == 1:  # Without the cost of the clock.
             unsent.popleft()()
+        elif count:
+            until_seconds = self.clock.seconds() + REQUESTS_TURN_SECONDS
+            unsent.popleft()()
+            while unsent and self.clock.seconds() < until_seconds:
+                unsent.popleft()()
         return count
 
     def _has_work(self) -> bool:
@@ -70,12 +84,36 @@ class Scheduler(TurnShare):
     def _work(self) -> None:
         sent_count = self._send_all()
         if self._waiting:
+            is_behind = bool(self._unsent)
             super()._work()
-            sent_count += self._send_all()
+            if not is_behind:
+                sent_count += self._send_all()
         if sent_count:
             count = min(max(2, 2 * self._last_immediate_count), IMMEDIATE_COUNT) if sent_count == 1 else 0
             self.immediate_count = self._last_immediate_count = count
             self.is_batching = sent_count >= BATCH_COUNT
+
+
+class ConnectionEvents(TurnShare):
+    """The time for the events of sockets and timers. Thousands of connections can have one in the same turn."""
+
+    def __init__(self, clock: IReactorTime) -> None:
+        super().__init__(clock, CONNECTIONS_TURN_SECONDS)
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether a new event has to wait."""
+        return self.is_over or bool(self._waiting)
+
+    def handle(self, function: Callable[[], object]) -> None:
+        """Call a function now, and count its time."""
+        began_seconds = self.clock.seconds()
+        function()
+        self.spend(self.clock.seconds() - began_seconds)
+
+    def handle_later(self, function: Callable[[], object]) -> DeferredCall:
+        """Like `handle`, but after the events that wait."""
+        return self.later(lambda: self.handle(function))
 
 
 class Renewals(Scheduler):

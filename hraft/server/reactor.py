@@ -1,15 +1,24 @@
-"""A shorter way through Twisted's epoll reactor for the event that a node has most: a connection has data to read.
+"""How Twisted's epoll reactor passes events to the connections of a node.
 
-Twisted gives each event a logging context for its old logging API, which the node's log does not show. That costs more than ten
-function calls per event.
+Twisted handles all events in one turn, even if thousands of clients disconnect or can be written to. Here, clients have a share
+of the turn, and their other events wait in order. Those of other nodes, ports and threads never wait.
+
+Twisted also gives each event a logging context for its old logging API, which the node's log does not show. That costs more than
+ten function calls per event, so it is left out for the event that a node has most: a connection has data to read.
 """
 
 from __future__ import annotations
 
 import select
+from functools import partial
 from typing import Any
 
 from twisted.logger import Logger
+from twisted.protocols.policies import ProtocolWrapper
+
+from hraft.http.http1 import HttpConnection
+from hraft.http.turns import ConnectionEvents
+from hraft.turn_share import CONNECTIONS_TURN_SECONDS
 
 #: The private parts of Twisted that are used. CONTRIBUTING.md lists those of all libraries.
 _PRIVATE_NAMES = ("_poller", "_selectables", "_doReadOrWrite", "_disconnectSelectable")
@@ -26,23 +35,50 @@ def dispatch_events_directly(reactor: Any) -> None:
         return
     poll, selectables, readable = reactor._poller.poll, reactor._selectables, select.EPOLLIN
 
+    #: The last event of each connection that waits. Until it is handled, the kernel reports it in every turn.
+    waiting: dict[Any, int] = {}
+
+    def handle(selectable: Any, descriptor: int, event: int) -> None:
+        try:
+            if event != readable:
+                reactor._doReadOrWrite(selectable, descriptor, event)
+                return
+            try:
+                reason = selectable.doRead()
+            except Exception as error:
+                _log.failure("internal error; the connection is closed")
+                reason = error
+            if reason:
+                reactor._disconnectSelectable(selectable, reason, True)
+        except Exception:
+            _log.failure("internal error while a connection was closed")
+
+    def handle_waiting(selectable: Any, descriptor: int) -> None:
+        event = waiting.pop(selectable)
+        if selectables.get(descriptor) is selectable:  # Otherwise, it was paused or closed meanwhile.
+            handle(selectable, descriptor, event)
+
     def iterate(timeout_seconds: float | None) -> None:
-        for descriptor, event in poll(timeout_seconds, _EVENTS_COUNT):
+        events, seconds = poll(timeout_seconds, _EVENTS_COUNT), reactor.seconds
+        until_seconds = seconds() + CONNECTIONS_TURN_SECONDS
+        for descriptor, event in events:
             selectable = selectables.get(descriptor)
             if selectable is None:  # An earlier event of this turn has removed it.
                 continue
-            try:
-                if event != readable:
-                    reactor._doReadOrWrite(selectable, descriptor, event)
-                    continue
-                try:
-                    reason = selectable.doRead()
-                except Exception as error:
-                    _log.failure("internal error; the connection is closed")
-                    reason = error
-                if reason:
-                    reactor._disconnectSelectable(selectable, reason, True)
-            except Exception:
-                _log.failure("internal error while a connection was closed")
+            if selectable in waiting:
+                waiting[selectable] = event
+            elif (waiting or seconds() >= until_seconds) and (share := _share_of(selectable)) is not None:
+                waiting[selectable] = event
+                share.handle_later(partial(handle_waiting, selectable, descriptor))
+            else:
+                handle(selectable, descriptor, event)
 
     reactor.doIteration = iterate
+
+
+def _share_of(selectable: Any) -> ConnectionEvents | None:
+    """Return where the events of a client wait, or None if this is no client."""
+    protocol = getattr(selectable, "protocol", None)
+    while isinstance(protocol, ProtocolWrapper):
+        protocol = protocol.wrappedProtocol
+    return protocol.events if isinstance(protocol, HttpConnection) else None

@@ -36,7 +36,7 @@ def served():
     )
 
 
-def grpc_call(served, method, *messages):
+def grpc_call(served, method, message):
     """Return the client, and a function that returns the data of the response so far."""
     client, h2, data = served.connect(), H2Connection(H2Configuration(client_side=True)), bytearray()
     h2.initiate_connection()
@@ -44,7 +44,7 @@ def grpc_call(served, method, *messages):
     h2.increment_flow_control_window(2**30)
     head = {":method": "POST", ":scheme": "http", ":path": f"/etcdserverpb.{method}", ":authority": "a"}
     h2.send_headers(1, [*head.items(), ("content-type", "application/grpc")])
-    h2.send_data(1, b"".join(framed(encode(message)) for message in messages))
+    h2.send_data(1, message if isinstance(message, bytes) else framed(encode(message)))
     client.send(h2.data_to_send())
 
     def response():
@@ -146,11 +146,10 @@ def test_small_responses_pass_a_large_range(served):
 
 
 def test_many_streams_that_begin_many_watches_share_turns(served):
-    requests = [m.WatchRequest(m.WatchCreateRequest(b"%d" % number)) for number in range(60)]
-    grpc_call(served, "Watch/Watch", requests[0])  # The first call fills caches.
+    requests = b"".join(framed(encode(m.WatchRequest(m.WatchCreateRequest(b"%d" % number)))) for number in range(60))
     responses = []
-    turns = served.clock.turns(lambda: responses.extend(grpc_call(served, "Watch/Watch", *requests)[1] for _ in range(3)))
-    assert max(turns) < 0.04
+    turns = served.clock.turns(lambda: responses.extend(grpc_call(served, "Watch/Watch", requests)[1] for _ in range(3)))
+    assert max(turns) < 0.02
     for response in responses:
         data, numbers = response(), []
         while data:

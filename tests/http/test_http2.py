@@ -235,6 +235,7 @@ class ConnectionTests(Http2TestCase):
         self.ask(path=b"/wait")
         self.talk()
         drained = self.served.site.drained()
+        self.clock.advance(0)
         events = self.h2.receive_data(self.client.received())
         self.assertEqual([ErrorCodes.NO_ERROR], [event.error_code for event in events if isinstance(event, ConnectionTerminated)])
         self.assertEqual((["stopping"], False), (self.receivers[0].seen, self.client.is_closed))
