@@ -63,7 +63,8 @@ class LockQueues:
         self._changes = KeyChanges(node, clock)
         self._orders = QueueOrders(lambda: self._store)
         self._searching = LongWork(clock, LOCKS_TURN_SECONDS)
-        self._stopping = LongWork(clock, LOCKS_TURN_SECONDS)
+        #: Ends many calls.
+        self.endings = LongWork(clock, LOCKS_TURN_SECONDS)
         self._tasks: dict[Deferred[Any], None] = {}
         self._is_stopped = False
         #: Sessions without a put in progress, each with its next serial.
@@ -86,11 +87,11 @@ class LockQueues:
     def stop(self) -> None:
         """End all calls, so that their clients use another node."""
         self._is_stopped = True
-        self._stopping.begin(_cancel_all(list(self._tasks)))
+        self.endings.begin(_cancel_all(list(self._tasks)))
 
     def when_stopped(self) -> Deferred[None]:
         """After `stop`, fire when all calls have ended, and have asked the node to delete their keys."""
-        return self._stopping.begin(in_turn())
+        return self.endings.begin(in_turn())
 
     def _start(self, work: Coroutine[Any, Any, T]) -> Deferred[T]:
         """Run work that ends when the node stops."""

@@ -34,6 +34,7 @@ from hraft.http.messages import Request
 from hraft.kv.commands import Compare, DeleteRange, GrantLease, Put, Transaction
 from hraft.kv.records import Record
 from hraft.kv.results import LeaseGranted, Result, Transacted
+from hraft.long_work import Steps
 from hraft.node import NodeService
 from hraft.web.permissions import READER, WRITER, Keys, OfLease, check_keys, check_role, forbidden
 from hraft.web.plans import Call, Plan
@@ -201,9 +202,16 @@ class Observation:
         return self
 
     def _check_leader(self, stream: Stream) -> None:
-        self._timer = self._service.clock.callLater(WATCH_LOOK_SECONDS, self._check_leader, stream)
-        if self._hub.is_leaderless:
+        if self._hub.is_leaderless:  # All observers notice that within a second.
+            self._timer = None
+            self._service.queues.endings.start(self._end_without_leader(stream))
+        else:
+            self._timer = self._service.clock.callLater(WATCH_LOOK_SECONDS, self._check_leader, stream)
+
+    def _end_without_leader(self, stream: Stream) -> Steps[None]:
+        if self._task is not None:
             self._end(stream, EtcdError(UNAVAILABLE, NO_LEADER))
+        yield
 
     def _end(self, stream: Stream, error: EtcdError) -> None:
         self.remove()

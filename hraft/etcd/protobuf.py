@@ -18,6 +18,8 @@ from msgspec import Struct
 from hraft.etcd.messages import (
     DeleteRangeResponse,
     KeyValue,
+    LeaseLeasesResponse,
+    LeaseResponse,
     RangeResponse,
     ResponseHeader,
     ResponseOp,
@@ -178,8 +180,20 @@ class _Parts:
             kvs, message.prev_kvs = message.prev_kvs, []
             self._add(encode(message))
             yield from self._add_keys(b"\x1a", kvs)
+        elif isinstance(message, LeaseLeasesResponse):
+            yield from self._add_with_list(message, "leases")
+        elif isinstance(message, LeaseResponse) and message.keys:
+            yield from self._add_with_list(message, "keys")
         else:
             self._add(encode(message))
+
+    def _add_with_list(self, message: Any, name: str) -> Steps[None]:
+        """Add a message with a list of short items."""
+        items = getattr(message, name)
+        self._add(encode(msgspec.structs.replace(message, **{name: items[:STEP_RECORDS_COUNT]})))
+        for start in range(STEP_RECORDS_COUNT, len(items), STEP_RECORDS_COUNT):
+            yield
+            self._add(encode(type(message)(None, **{name: items[start : start + STEP_RECORDS_COUNT]})))
 
     def _add_field(self, number: int, message: Struct) -> Steps[None]:
         if self._step_count >= STEP_RECORDS_COUNT or self._step_bytes >= STEP_BYTES:

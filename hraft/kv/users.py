@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import re
 from base64 import b64decode
+from functools import cached_property
 from typing import Annotated, Final, Literal, TypeAlias
 
 import msgspec
@@ -33,7 +34,7 @@ class Rule(msgspec.Struct, frozen=True):
     access: Access
 
 
-class User(msgspec.Struct, frozen=True):
+class User(msgspec.Struct, frozen=True, dict=True):
     """A user. With None as the `rules`, the role applies to all keys; otherwise both the role and a rule must grant access.
 
     `password` and `tokens` are hashes, and do not appear in the representation of the object. `index` is that of the log entry
@@ -54,6 +55,13 @@ class User(msgspec.Struct, frozen=True):
         """Whether this user's role includes `role`. Does not consider access to keys."""
         return ROLES.index(self.role) >= ROLES.index(role)
 
+    @cached_property
+    def _prefixes(self) -> dict[Access, tuple[bytes, ...]]:
+        """The prefixes that grant each access. One request can have thousands of keys."""
+        rules = self.rules or ()
+        writable = tuple(rule.prefix for rule in rules if rule.access == "write")
+        return {"read": tuple(rule.prefix for rule in rules), "write": writable}
+
     def may(self, access: Access, start: bytes, end: bytes | None) -> bool:
         """Whether the user has access to the key `start`, or to the whole range [start, end) if `end` is not None.
 
@@ -64,10 +72,10 @@ class User(msgspec.Struct, frozen=True):
             return False
         if self.rules is None:
             return True
-        prefixes = [rule.prefix for rule in self.rules if access in ("read", rule.access) and start.startswith(rule.prefix)]
+        prefixes = self._prefixes[access]
         if end is None:
-            return bool(prefixes)
-        ends = map(prefix_end, prefixes)
+            return start.startswith(prefixes)
+        ends = (prefix_end(prefix) for prefix in prefixes if start.startswith(prefix))
         return any(last == TO_THE_LAST or (end != TO_THE_LAST and end <= last) for last in ends)
 
 

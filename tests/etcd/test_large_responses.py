@@ -121,6 +121,14 @@ def test_steps_encode_the_same_as_one_call(count, size_bytes):
     assert (found[:5], decode(m.TxnResponse, found[5:])) == (expected[:5], response())
 
 
+def test_long_lists_of_leases_and_their_keys_are_encoded_in_steps():
+    header = m.ResponseHeader(revision=7)
+    leases = m.LeaseLeasesResponse(header, [m.LeaseStatus(number) for number in range(1, 1000)])
+    for response in (leases, m.LeaseResponse(header, 1, 2, 3, [b"%d" % number for number in range(1000)])):
+        assert len(list(framed_in_steps(response, 2**30))) > 10
+        assert at_once(framed_in_steps(response, 2**30)) == framed(encode(response))
+
+
 def test_small_responses_pass_a_large_range(served):
     """Among them are the sorted range and the transaction of etcd's recipe for locks."""
     served.node.put(SetMany(tuple((b"l/%d" % number, b"") for number in range(10))))

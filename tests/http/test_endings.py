@@ -58,12 +58,12 @@ def watch(served, user="ada"):
 class GrpcClient:
     """Opens streams in which it sends the same request several times."""
 
-    def __init__(self, served, path, request, streams_count, requests_count=1):
+    def __init__(self, served, path, request, streams_count, requests_count=1, headers=()):
         self.client, self.h2 = served.connect(), H2Connection(H2Configuration(client_side=True))
         self.h2.initiate_connection()
         head = {":method": "POST", ":scheme": "http", ":path": path, ":authority": "a", "content-type": "application/grpc"}
         for number in range(1, 2 * streams_count, 2):
-            self.h2.send_headers(number, [*head.items(), ("authorization", "Bearer ada")])
+            self.h2.send_headers(number, [*head.items(), ("authorization", "Bearer ada"), *headers])
             self.h2.send_data(number, framed(encode(request)) * requests_count)
         self.client.send(self.h2.data_to_send())
         served.clock.advance(0)
@@ -161,6 +161,15 @@ def test_a_revoked_response_does_not_look_complete():
     served.hub.stop()
     served.clock.turns()
     assert (client.received(), client.transport.is_aborted) == (b"", True)
+
+
+def test_observers_lose_the_leader():
+    served, path = serve(), "/v3electionpb.Election/Observe"
+    grpc = GrpcClient(served, path, m.LeaderRequest(b"k"), 100, headers=[("hasleader", "true")])
+    served.node.fake_leaderless_seconds = limits.WATCH_LEADERLESS_SECONDS
+    served.clock.rightNow += 1
+    assert max(served.clock.turns()) < TURN_SECONDS
+    assert (grpc.received()[1], len(served.hub)) == (100, 0)
 
 
 def test_responses_that_wait_are_sent_in_several_turns_and_in_order():
