@@ -51,7 +51,8 @@ from hraft.http.problems import Problem, stopping, too_slow
 from hraft.http.request_parser import RequestParser
 from hraft.http.resource import ApiResource
 from hraft.http.streams import StreamedResponse, Streaming
-from hraft.http.turns import ConnectionEvents, Renewals, Scheduler
+from hraft.http.turns import Renewals, Scheduler
+from hraft.long_work import LongWork
 from hraft.net.sockets import enable_options, limit_unsent, send
 from hraft.turn_share import SLICE_SECONDS, DeferredCall
 
@@ -94,7 +95,7 @@ class Site(Protocol):
     clock: IReactorTime
     scheduler: Scheduler
     renewals: Renewals
-    events: ConnectionEvents
+    events: LongWork
     memory: MemoryBudget
     common: ServerHeaders
     admission: Admission
@@ -654,7 +655,9 @@ class HttpConnection(protocol.Protocol):
         if self.events.is_over:
             self._timer = self.events.later(partial(self._timer_due, function))
         else:
-            self.events.handle(function)
+            began_seconds = self._clock.seconds()
+            function()
+            self.events.spend(self._clock.seconds() - began_seconds)
 
     # --- back-pressure ---------------------------------------------------------------------------
 

@@ -30,9 +30,10 @@ from hraft.http.http1 import Answering, Connection, HttpConnection, ServerHeader
 from hraft.http.http2 import PREFACE, Http2Connection
 from hraft.http.memory import MemoryBudget
 from hraft.http.problems import NOT_DONE, Problem, retry_later, stopping
-from hraft.http.turns import ConnectionEvents, Renewals, Scheduler
-from hraft.long_work import Steps
+from hraft.http.turns import Renewals, Scheduler
+from hraft.long_work import LongWork, Steps, in_turn
 from hraft.net.sockets import ACCEPTED_CONNECTIONS_COUNT, close_now
+from hraft.turn_share import CONNECTIONS_TURN_SECONDS
 
 _WARNING_INTERVAL_SECONDS = 60.0
 
@@ -77,7 +78,8 @@ class HttpSite(ServerFactory):
         self.clock = clock
         self.scheduler = Scheduler(clock)
         self.renewals = Renewals(clock)
-        self.events = ConnectionEvents(clock)
+        #: For the events of sockets and timers. Thousands of connections can have one in the same turn.
+        self.events = LongWork(clock, CONNECTIONS_TURN_SECONDS)
         self.memory = MemoryBudget()
         self.api = api
         self.common = ServerHeaders(api.cluster)
@@ -161,8 +163,8 @@ class HttpSite(ServerFactory):
             self.renewals.later(function)
 
         def after_reading() -> None:
-            if self.events.is_behind:
-                self.events.later(lambda: self.scheduler.later(after_requests))
+            if self.events.jobs_count:
+                self.events.start(in_turn()).addCallback(lambda _: self.scheduler.later(after_requests))
             else:
                 self.scheduler.later(after_requests)
 

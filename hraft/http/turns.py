@@ -21,7 +21,6 @@ from hraft.errors import ProposalDropped
 from hraft.http.messages import Request
 from hraft.long_work import LongWork
 from hraft.turn_share import (
-    CONNECTIONS_TURN_SECONDS,
     RENEWALS_TURN_SECONDS,
     REQUESTS_TURN_SECONDS,
     SLICE_SECONDS,
@@ -92,28 +91,6 @@ class Scheduler(TurnShare):
             count = min(max(2, 2 * self._last_immediate_count), IMMEDIATE_COUNT) if sent_count == 1 else 0
             self.immediate_count = self._last_immediate_count = count
             self.is_batching = sent_count >= BATCH_COUNT
-
-
-class ConnectionEvents(TurnShare):
-    """The time for the events of sockets and timers. Thousands of connections can have one in the same turn."""
-
-    def __init__(self, clock: IReactorTime) -> None:
-        super().__init__(clock, CONNECTIONS_TURN_SECONDS)
-
-    @property
-    def is_behind(self) -> bool:
-        """Whether a new event has to wait."""
-        return self.is_over or bool(self._waiting)
-
-    def handle(self, function: Callable[[], object]) -> None:
-        """Call a function now, and count its time."""
-        began_seconds = self.clock.seconds()
-        function()
-        self.spend(self.clock.seconds() - began_seconds)
-
-    def handle_later(self, function: Callable[[], object]) -> DeferredCall:
-        """Like `handle`, but after the events that wait."""
-        return self.later(lambda: self.handle(function))
 
 
 class Renewals(Scheduler):

@@ -225,7 +225,7 @@ class EPollReactor:
 
 
 @needs("linux", sys.platform == "linux", "Twisted uses epoll on Linux only")
-def test_clients_wait_in_order_and_other_nodes_pass_them():
+def test_clients_wait_and_other_nodes_pass_them():
     served = serve()
     reactor = EPollReactor(served)
     for descriptor in range(COUNT):
@@ -240,5 +240,6 @@ def test_clients_wait_in_order_and_other_nodes_pass_them():
     turns += [reactor.turn() for _ in range(COUNT)]
     assert max(turns) < TURN_SECONDS
     reactor.read.remove("peer")
-    assert reactor.read == [*range(50), *range(51, COUNT), "with the descriptor of a closed one"]
-    assert renewed[0] >= COUNT, "no lease ends while its renewal waits in a socket"
+    reactor.read.remove("with the descriptor of a closed one")
+    assert reactor.read == [*range(50), *range(51, COUNT)]
+    assert renewed[0] > COUNT, "no lease ends while its renewal waits in a socket"
