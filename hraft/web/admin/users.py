@@ -25,8 +25,9 @@ from hraft.kv.encoding import Base64, Text, optional, split
 from hraft.kv.results import Result
 from hraft.kv.store import KeyValueStore
 from hraft.kv.users import Role, Rule, RuleRecord, User, check_user, rule_of
+from hraft.long_work import Steps
 from hraft.node import NodeService
-from hraft.web.bodies import bad_body, decoded, json_response
+from hraft.web.bodies import STEP_RECORDS_COUNT, bad_body, decoded, encode, json_response
 from hraft.web.parameters import NO_PARAMETERS
 from hraft.web.permissions import ADMIN, READER, forbidden
 from hraft.web.plans import Call, Plan, Read, Write
@@ -251,9 +252,16 @@ class UsersApi:
         NO_PARAMETERS.of(request)
         logins = self._enabled()
 
-        def answer(store: KeyValueStore) -> Response:
-            users = (*store.users.values(), *logins.file_users.values())
-            return json_response(UsersDocument([*map(_listed, users)]))
+        def answer(store: KeyValueStore) -> Steps[Response]:
+            listed: list[Any] = []
+            rules_count = 0
+            for user in (*store.users.values(), *logins.file_users.values()):
+                listed.append(msgspec.Raw(encode(_listed(user))))
+                rules_count += 1 + len(user.rules or ())
+                if rules_count >= STEP_RECORDS_COUNT:
+                    rules_count = 0
+                    yield
+            return json_response(UsersDocument(listed))
 
         return Read((), answer)
 
