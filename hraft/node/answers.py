@@ -19,6 +19,7 @@ class Answers:
     """Ends the waiting requests of a node as far as the turn has time, and the others in later turns."""
 
     def __init__(self, clock: IReactorTime) -> None:
+        self.clock = clock
         self.work = LongWork(clock, REQUESTS_TURN_SECONDS)
         self._unfinished: dict[Iterator[object], None] = {}
 
@@ -27,7 +28,13 @@ class Answers:
         if length_hint(requests) == 1:  # The most common case.
             answer(*requests)
             return
-        calls = map(answer, requests)
+        self._begin(map(answer, requests))
+
+    def callLater(self, seconds: float, time_out: Callable[[], object]) -> _Timeout:
+        """Be the clock for `Deferred.addTimeout`, because thousands of requests may have the same deadline."""
+        return _Timeout(self, seconds, time_out)
+
+    def _begin(self, calls: Iterator[object]) -> None:
         self._unfinished[calls] = None
         self.work.begin(self._steps(calls))
 
@@ -47,3 +54,24 @@ class Answers:
             unfinished, self._unfinished = self._unfinished, {}
             for calls in unfinished:
                 deque(calls, maxlen=0)
+
+
+class _Timeout:
+    """A timer that can still be cancelled while it is due and waits for its turn."""
+
+    def __init__(self, answers: Answers, seconds: float, time_out: Callable[[], object]) -> None:
+        self._time_out: Callable[[], object] | None = time_out
+        self._timer = answers.clock.callLater(seconds, answers._begin, map(_Timeout._fire, (self,)))
+
+    def _fire(self) -> None:
+        time_out, self._time_out = self._time_out, None
+        if time_out is not None:
+            time_out()
+
+    def active(self) -> bool:
+        return self._time_out is not None
+
+    def cancel(self) -> None:
+        self._time_out = None
+        if self._timer.active():
+            self._timer.cancel()

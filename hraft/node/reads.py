@@ -138,6 +138,8 @@ class PendingReads:
 
     def expire(self, now: float) -> None:
         """Fail the reads whose deadline has passed."""
+        if self._answers.work.jobs_count:  # They may be confirmed already, and only wait for their turn.
+            return
         expired = []
         for read_id, read in self._pending.items():
             if read.deadline > now:

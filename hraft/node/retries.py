@@ -7,7 +7,7 @@ have been executed is never repeated.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn, TypeVar, cast
 
 import msgspec
 from twisted.internet.defer import Deferred, fail
@@ -77,6 +77,7 @@ class Retries:
         self._conditions = conditions
         self._contact = contact
         self._round_seconds = environment.timing.election_timeout_seconds
+        self._timeouts = cast(IReactorTime, answers)
         #: All requests share one condition, because conditions are checked in every turn.
         self._waiting: list[Deferred[None]] = []
 
@@ -102,7 +103,7 @@ class Retries:
             if seconds_left <= 0 or self._conditions.is_stopped() or not self._contact.may_find_leader():
                 raise error
             try:
-                return await limited(attempt(), seconds_left, self._clock, late)
+                return await limited(attempt(), seconds_left, self._timeouts, late)
             except _FINAL:
                 raise
             except _NOT_EXECUTED as repeated:
@@ -116,7 +117,7 @@ class Retries:
         if len(self._waiting) == 1:
             contact, seen = self._contact, self._contact.leader()
             self._conditions.until(lambda: contact.leader() not in (None, seen), self._round_seconds).addCallback(self._wake)
-        return waiting.addTimeout(max(0.0, deadline - self._clock.seconds()), self._clock, lambda _, seconds: None)
+        return waiting.addTimeout(max(0.0, deadline - self._clock.seconds()), self._timeouts, lambda _, seconds: None)
 
     def _wake(self, _: bool) -> None:
         waiting, self._waiting = self._waiting, []

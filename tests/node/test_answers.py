@@ -1,6 +1,7 @@
 """Many requests that end at once are answered in several turns, each exactly once."""
 
 import pytest
+from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from hraft.errors import OutcomeUnknown, ReadFailed
@@ -97,3 +98,29 @@ def test_a_node_that_stops_leaves_nobody_waiting():
     assert not outcomes[-1].is_over
     runtime.fail_all("stopped")
     assert [each.count for each in outcomes] == [1] * 5
+
+
+def test_a_confirmed_read_does_not_time_out_while_it_waits_for_its_turn():
+    clock = Clock()
+    reads = PendingReads(Answers(clock))
+    outcomes = [slow(clock, reads.wait(read_id, 0.0)) for read_id in range(COUNT)]
+    confirm(reads, 0)
+    reads.expire(99.0)
+    ended_counts(clock, outcomes)
+    assert {each.value for each in outcomes} == {0}
+
+
+def test_timeouts_that_are_due_together_wait_for_their_turn_and_spare_who_has_ended():
+    clock = Clock()
+    answers = Answers(clock)
+    waiting = [Deferred().addTimeout(1.0, answers) for _ in range(COUNT)]
+    next_attempt = Deferred()
+    waiting[-1].addCallback(lambda _: next_attempt)
+    outcomes = [slow(clock, each) for each in waiting]
+    due, clock.calls = clock.calls, []
+    for call in due:
+        call.called = True
+        call.func(*call.args)
+    waiting[-1].callback(None)
+    counts = ended_counts(clock, outcomes)
+    assert (sum(counts), max(counts) <= 12, next_attempt.called) == (COUNT - 1, True, False)
