@@ -489,7 +489,8 @@ class Journal:
         except OSError as error:
             self._undo_write(file, segment.end, error)
         end = segment.end + len(data)
-        if end > self._allocated:
+        # A batch like this one would not fit into the padding, which would be written in vain.
+        if end > self._allocated and len(data) < SEGMENT_PADDING_BYTES:
             self._pad(file, end)
         sync(file)
         segment.end = end

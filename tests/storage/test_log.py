@@ -13,7 +13,7 @@ from hraft.errors import LogCorrupted
 from hraft.raft.codec import new_entry
 from hraft.raft.types import EntryKind, HardState, Save
 from hraft.simulation.machine.disk import SimulatedDisk
-from hraft.storage.log import encode_batch, read_log, segment_name
+from hraft.storage.log import SEGMENT_PADDING_BYTES, encode_batch, read_log, segment_name
 from hraft.storage.storage import Recovered
 from tests.storage.storage_samples import (
     check_shape,
@@ -499,3 +499,13 @@ def test_damage_does_not_hide_a_conflict_with_the_snapshot() -> None:
     name = min(name for name in files if "/log/" in name)
     found = recovered(disk_with({**files, name: files[name].replace(b'"index":3', b'"index":8', 1)}))
     assert (HardState(5), snapshot(6, 5), ()) == essence(found)[:3]
+
+
+def test_a_batch_that_is_larger_than_the_padding_gets_none() -> None:
+    disk = built(count=0)
+    storage = durable(disk, segment_bytes=4 * SEGMENT_PADDING_BYTES)
+    storage.recover()
+    for index, size, is_padded in ((1, 10, True), (2, SEGMENT_PADDING_BYTES, False), (3, 10, True)):
+        storage.save(save(HardState(1, None), entry(index, 1, size=size)))
+        assert [data.endswith(b"\n\n") for name, data in disk.contents().items() if "/log/" in name] == [is_padded]
+    assert len(recovered(disk.after_crash(worst_luck)).entries) == 3
