@@ -161,3 +161,12 @@ def test_a_stop_ends_the_calls_in_steps_and_tells_when_all_have_left():
 
     assert max(election.clock.turns(stop)) < 0.03
     assert (left, election.won) == ([0], [0])
+
+
+def test_a_call_that_waits_for_its_stop_gets_no_lock():
+    election = Election(20)
+    election.queues.endings.slice_seconds = 0.0
+    election.queues.stop()
+    election.node.change(*(Delete(b"e/%d" % number) for number in range(19)))
+    election.clock.turns()
+    assert (election.won, election.node.state_machine.count(b"e/", b"e0")) == ([0], 0)

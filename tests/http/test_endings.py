@@ -193,6 +193,7 @@ def test_a_connection_with_many_ready_streams_sends_in_several_turns():
     connection.pauseProducing()
     served.node.change(Set(b"k", b"new"))
     served.clock.turns()
+    served.clock.call_seconds *= 5
     assert max(served.clock.turns(connection.resumeProducing)) < TURN_SECONDS
     assert grpc.received()[0].count(b"new") == COUNT
 
