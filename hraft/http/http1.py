@@ -524,6 +524,7 @@ class HttpConnection(protocol.Protocol):
             lines += b"Connection: close\r\n"
         if response.stream is not None and not is_without_body:
             self._stream(response, lines)
+            self._spend_since(now)
             return
         self._current_request = None
         if len(response.body) > ANSWER_PORTION_BYTES and not is_without_body:
@@ -538,8 +539,14 @@ class HttpConnection(protocol.Protocol):
             self._send()
         if self._is_last and not self._rest:
             self._close()
+            self._spend_since(now)
         elif not self._is_serving and self._later is None:
             self._serve(now)
+
+    def _spend_since(self, began_seconds: float) -> None:
+        """Count time for the share of requests, unless `_serve` does."""
+        if not self._is_serving:
+            self._scheduler.spend(self._clock.seconds() - began_seconds)
 
     def _stream(self, response: Response, lines: bytes) -> None:
         """Begin a response without a known end. An HTTP/1.0 client needs no chunks, because its connection ends with it."""
@@ -579,7 +586,7 @@ class HttpConnection(protocol.Protocol):
         self._later = None
         began_seconds = self._clock.seconds()
         self.resumeProducing()
-        self._scheduler.spend(self._clock.seconds() - began_seconds)
+        self._spend_since(began_seconds)
 
     def _count(self) -> bool:
         """Update the memory budget with the data held for this client. Return False if the budget is exhausted."""

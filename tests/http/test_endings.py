@@ -10,6 +10,7 @@ import pytest
 from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.events import DataReceived, StreamEnded
+from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from hraft import limits
@@ -20,6 +21,7 @@ from hraft.etcd.gateway import EtcdApi
 from hraft.etcd.grpc import GrpcServer
 from hraft.etcd.protobuf import encode, framed
 from hraft.etcd.service import EtcdService
+from hraft.http.messages import Response
 from hraft.kv.commands import Set
 from hraft.kv.users import User
 from hraft.server.reactor import dispatch_events_directly
@@ -170,6 +172,18 @@ def test_observers_lose_the_leader():
     served.clock.rightNow += 1
     assert max(served.clock.turns()) < TURN_SECONDS
     assert (grpc.received()[1], len(served.hub)) == (100, 0)
+
+
+@pytest.mark.parametrize("request_line", [b"GET /v1/watch?prefix=k HTTP/1.1", b"GET /v1/kv/k HTTP/1.0"])
+def test_one_event_completes_responses_that_end_their_connections(request_line):
+    served, answers = serve(), []
+    served.api.resource.respond = lambda request: answers.append(Deferred()) or answers[-1]
+    clients = [served.connect() for _ in range(2 * COUNT)]
+    for client in clients:
+        client.send(request_line + b"\r\nHost: a\r\n\r\n")
+    response = Response(stream=(lambda _: None) if b"watch" in request_line else None)
+    assert max(served.clock.turns(lambda: [answer.callback(response) for answer in answers])) < 2 * TURN_SECONDS
+    assert {client.received()[:12] for client in clients} == {b"HTTP/1.1 200"}
 
 
 def test_responses_that_wait_are_sent_in_several_turns_and_in_order():
