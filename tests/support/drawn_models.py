@@ -155,7 +155,11 @@ def _kind(draw, is_pydantic, depth):
     if form == "scalar":
         return draw(st.sampled_from(SCALARS))
     if form == "plain":  # The annotation says text, and the validator takes a table.
-        return Kind(Annotated[str, pydantic.PlainValidator(json.dumps)], lambda: "default", ({"a": {"b": 2}},))
+        return Kind(
+            Annotated[str, pydantic.PlainValidator(lambda table: json.dumps(table, sort_keys=True))],
+            lambda: "default",
+            ({"a": {"b": 2}},),
+        )
     if form == "union":
         is_tagged = not is_pydantic or draw(st.booleans())
         one, two = (_model(draw, is_pydantic, depth - 1, tag=tag if is_tagged else None) for tag in ("one", "two"))
@@ -337,8 +341,8 @@ def judge(kind, is_pydantic):
             if _shown(found) == _shown(model.__pydantic_validator__.validate_python(deepcopy(document), strict=False)):
                 return of_library(document), ""
         strings = [key for key, value in keys.items() if isinstance(value, String)]
-        doubts = reader.check(keys, strings, keys.keys() - strings).doubts
-        return _shown(found), " ".join([*reader.warnings, *(f"{key!r}: {doubt}" for key, doubt in doubts.items())])
+        findings = reader.check(keys, strings, keys.keys() - strings)
+        return _shown(found), " ".join([*reader.warnings, *map(str, findings.errors), *map(repr, findings.doubts)])
 
     same_count = named_count = 0
     with mock.patch.dict("os.environ", {}, clear=True), warnings.catch_warnings():

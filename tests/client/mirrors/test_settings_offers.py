@@ -189,6 +189,18 @@ def test_an_extra_name_in_the_table_of_an_alias_path_is_ignored():
     assert inner(port=2) == read(model, {"outer/db/port": "2", "outer/db/new/a": "b"})[0].db
 
 
+def test_a_renamed_table_with_an_extra_name_is_not_taken_for_extra_itself():
+    class Model(BaseModel, extra="forbid"):
+        db: pydantic.create_model("Inner", __config__={"extra": "forbid"}, port=(int, 1)) | None = None
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def rename(cls, data):
+            return {"db" if name == "database" else name: value for name, value in data.items()}
+
+    assert ("web/database/new", "web/database/port") == read(Model, {"database/port": "2", "database/new": "a"})[0].keys
+
+
 def test_generic_dataclasses():
     assert Switches({"a": True}, Box(" 1")) == read(Switches, {"item/a": "on", "label/item": " 1"})[0]
 

@@ -216,7 +216,8 @@ def _restore(offers: Iterable[Offer], parts: Iterable[object]) -> None:
 
 
 def _reasons(wrong: Iterable[Mismatch]) -> set[str]:
-    return {re.sub(_UNKNOWN, "", each.reason, flags=re.IGNORECASE) for each in wrong}
+    """Return the places and reasons of errors, as they would be without the suffix of renamed offers."""
+    return {re.sub(_UNKNOWN, "", f"{each.path} {each.reason}", flags=re.IGNORECASE) for each in wrong}
 
 
 def _folder(path: Path) -> str:
