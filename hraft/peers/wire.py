@@ -211,8 +211,6 @@ class BoxCodec(Generic[_T]):
             self._fields.append((field.name, field.name.encode(), encode, decode, default))
             serialize = partial(_serialized_field, field.name.encode(), encode, default is None)
             self._serializers.append(lru_cache(_RECENT_COUNT)(serialize) if field.type in (int, bool) else serialize)
-        self._decoders = [decode for _, _, _, decode, _ in self._fields]
-        self._command_and_values = operator.itemgetter(b"_command", *(key for _, key, _, _, _ in self._fields))
         self._command = serialized({b"_command": subject.__name__.encode()})[:-2]
 
     def encode(self, value: _T) -> dict[bytes, bytes]:
@@ -225,15 +223,6 @@ class BoxCodec(Generic[_T]):
     def serialize_message(self, value: _T) -> bytes:
         """Return the box whose command is the name of the struct. Raises like `encode`."""
         return b"".join((self._command, *map(_call, self._serializers, astuple(value)), b"\0\0"))
-
-    def decode_message(self, box: dict[bytes, bytes]) -> _T:
-        """Do the same as `decode`, but faster for a valid box with its command and one key for each field."""
-        if len(box) == len(self._decoders) + 1:
-            try:
-                return self.subject(*map(_call, self._decoders, self._command_and_values(box)[1:]))
-            except (KeyError, BadMessage, FormatUnknown, UnicodeDecodeError):
-                pass  # `decode` says what is wrong.
-        return self.decode(box)
 
     def decode(self, box: dict[bytes, bytes]) -> _T:
         """Return the struct. Unknown keys are ignored, because later versions may send them. Raises BadMessage."""
@@ -324,6 +313,6 @@ def decode_message(box: dict[bytes, bytes]) -> Any:
     if codec is None:
         raise BadMessage(f"there is no message {name[:40]!r}")
     try:
-        return codec.decode_message(box)
+        return codec.decode(box)
     except BadMessage as error:
         raise BadMessage(f"{name.decode()}: {error}") from error
