@@ -359,6 +359,8 @@ def judge(kind, is_pydantic):
                 other, message = of_mirror(more)
                 if other is None and "unheard" in message and not set(place[:-1]) <= set(re.split(r"[.\n]", of_library(more))):
                     continue  # The library refuses it under another name of its table, so only an error can name it.
+                if other is not None and f"'web/{'/'.join(place)}'" in message:
+                    continue  # The models of a union read its text differently, and the check says so.
                 assert other in (expected, of_library(more)), f"an unknown key beside {after} gives {other or message}"
             else:
                 named_count += 1

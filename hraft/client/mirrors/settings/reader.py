@@ -103,7 +103,9 @@ class SettingsReader(Generic[Model]):
         if conversion.wrong and any(map(may_rename, document.models.values())):
             unknown = {name: nearest for name, nearest in unknown.items() if nearest is not None}
         not_text = document.not_kept_as_text.union(*(offer.typed_keys() for offer in read))
+        as_text = {key for offer in read for key in offer.keys}.intersection(non_strings) - not_text
         doubts = {
+            **dict.fromkeys(as_text, "it is not a string in the file, but is read as text"),
             **{name: "it is not a string in the file, but is read as text" for name in became_text if values[name] != b"null"},
             **dict.fromkeys(document.undecided, "the model allows several ways to read it; store its table as JSON in one key"),
             **dict.fromkeys(not_text.intersection(strings), "it is a string in the file, but is not read as one"),
