@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 from typing import cast
 
 from klein import Klein
@@ -91,8 +92,13 @@ def _check_parameters(request: Request) -> None:
 
 
 def _large(key: str, value: bytes) -> Steps[Response]:
+    """Bytes that are not text take long to replace."""
     yield
-    return Response(200, _EXISTS, go_json({key: value.decode("utf-8", "replace")}))
+    decoder, parts = codecs.getincrementaldecoder("utf-8")("replace"), [b'{%b:"' % go_json(key)]
+    for start in range(0, len(value), STEP_BYTES):
+        parts.append(go_json(decoder.decode(value[start : start + STEP_BYTES], start + STEP_BYTES >= len(value)))[1:-1])
+        yield
+    return Response(200, _EXISTS, b"".join((*parts, b'"}')))
 
 
 def _done(result: Result) -> Response:

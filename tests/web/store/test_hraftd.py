@@ -18,8 +18,12 @@ from hraft.errors import (
     ReadFailed,
     StorageFull,
 )
+from hraft.http.messages import go_json
 from hraft.kv.commands import Delete, Set, SetMany
 from hraft.kv.results import Refused, Written, encode_result
+from hraft.long_work import at_once
+from hraft.web.bodies import STEP_BYTES
+from hraft.web.store.hraftd import _large
 from tests.support.web_doubles import ApiTestCase, FakeApplied, FakeLeaderHint
 
 
@@ -317,3 +321,10 @@ class RoutingTests(ApiTestCase):
                 answer = self.request("GET", "/status", headers={"Host": host})
                 self.treq.flush()
                 self.assertIn(self.successResultOf(answer).code, (200, 400))
+
+
+@pytest.mark.parametrize("piece", ["é😀<\u2028".encode(), b'\xf0\x9f\x98a\xff"', b"\xf0\x9f"])
+def test_a_large_value_is_encoded_in_steps_as_it_would_be_at_once(piece):
+    value = b"a" + piece * STEP_BYTES
+    assert go_json({"<k": value.decode("utf-8", "replace")}) == at_once(_large("<k", value)).body
+    assert len(piece) < len(list(_large("k", value)))
