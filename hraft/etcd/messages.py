@@ -614,11 +614,14 @@ _INT64: Final = range(-(2**63), 2**63)
 _json: Final = json.JSONDecoder(object_pairs_hook=object_of)
 #: Objects in a request. The largest transaction has fewer.
 _OBJECTS_COUNT = 1_000
+#: An object has at most three lists.
+_LISTS_COUNT = 3 * _OBJECTS_COUNT
 
 
 def from_json(kind: type[T], data: bytes) -> T:
     """Decode a request. Raises ValueError. What follows after the JSON object is ignored."""
-    if data.count(b"{") > _OBJECTS_COUNT:  # Before decoding them, which would take seconds.
+    # Before decoding them, which would take seconds.
+    if data.count(b"{") > _OBJECTS_COUNT or data.count(b"[") > _LISTS_COUNT:
         raise ValueError("too many comparisons and operations")
     with suppress(msgspec.MsgspecError):
         usual: T = _decoder(cast(Any, kind)).decode(data)
