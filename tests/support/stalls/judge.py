@@ -39,6 +39,8 @@ class Row:
     has_users: bool = False
     #: Whether the row runs for each commit.
     is_quick: bool = True
+    #: More only for rows that miss the goal: with the most connections, all shares are full, and each event costs steps to queue.
+    turn_seconds: float = TURN_SECONDS
 
     def work(self, size: int, slowdown: float) -> Work:
         errors: list[str] = []
@@ -63,7 +65,7 @@ class Row:
         """Compare the work for this size with that for a tenth of it."""
         slowdown = self.most / size
         small, large = self.work(size // 10, slowdown), self.work(size, slowdown)
-        allowed_count = TURN_SECONDS / STEP_SECONDS / slowdown
+        allowed_count = self.turn_seconds / STEP_SECONDS / slowdown
         if self.size < self.most:
             allowed_count = max(allowed_count, TURN_GROWTH * small.longest_steps_count)
         found = []

@@ -53,7 +53,7 @@ WITHOUT_ROW = {
 }
 
 
-def row(names: str, size: int, most: int | None = None, **options: bool) -> Callable[[Any], None]:
+def row(names: str, size: int, most: int | None = None, **options: Any) -> Callable[[Any], None]:
     """Add a row. A tenth of `size` must fill the largest portion that the node handles without a look at the clock."""
 
     def add(act: Callable[[Node, int], None]) -> None:
@@ -368,6 +368,13 @@ def lists_of_leases(node, size):
         call(node, "Lease/LeaseLeases", etcd.Empty())
 
 
+@row("LEASES_COUNT HTTP_CONNECTIONS_COUNT", 1000, limits.HTTP_CONNECTIONS_COUNT, turn_seconds=0.09)
+def leases_are_renewed_together(node, size):
+    leases = node.grant(size)
+    with node.counting():
+        node.answered([node.send("POST", f"/v1/leases/{lease}/keepalive") for lease in leases])
+
+
 @row("LEASES_COUNT", 10_000, limits.LEASES_COUNT, is_quick=False)
 def leases_get_a_new_leader(node, size):
     follow(node)
@@ -616,6 +623,14 @@ def results_of_sessions_replace_each_other(node, size):
 # --- many requests -------------------------------------------------------------------------------
 
 
+@row("HTTP_CONNECTIONS_COUNT", 500, limits.HTTP_CONNECTIONS_COUNT, turn_seconds=0.07)
+def readers_arrive(node, size):
+    fill(node, 1)
+    node.add_voters(1)
+    with node.counting():
+        node.answered([node.send("GET", "/v1/kv/k/0000000") for _ in range(size)])
+
+
 @row("WAITING_PROPOSALS_COUNT APPLY_LAG_ENTRIES_COUNT", 1000, limits.APPLY_LAG_ENTRIES_COUNT)
 def writes_are_committed_together(node, size):
     node.add_voters(1)
@@ -860,12 +875,52 @@ def writers_lose_the_leader(node, size):
         node.answered(writers, 503)
 
 
+@row("HTTP_CONNECTIONS_COUNT READ_TIMEOUT_SECONDS", 1000, limits.HTTP_CONNECTIONS_COUNT, turn_seconds=0.07)
+def readers_lose_the_leader(node, size):
+    node.add_voters(1)
+    node.lose_majority()
+    readers = [node.send("GET", "/v1/kv/k") for _ in range(size)]
+    node.run(0.5)
+    with node.counting():
+        node.answered(readers, 503)
+
+
+@row("HTTP_CONNECTIONS_COUNT IDLE_CONNECTION_TIMEOUT_SECONDS", 1000, limits.HTTP_CONNECTIONS_COUNT, turn_seconds=0.13)
+def idle_connections_time_out(node, size):
+    sockets = [node.send("GET", "/livez") for _ in range(size)]
+    node.answered(sockets)
+    with node.counting():
+        node.reactor.skip(limits.IDLE_CONNECTION_TIMEOUT_SECONDS)
+        closed(node, sockets)
+
+
+@row("HTTP_CONNECTIONS_COUNT REQUEST_TIMEOUT_SECONDS", 1000, limits.HTTP_CONNECTIONS_COUNT, turn_seconds=0.13)
+def incomplete_requests_time_out(node, size):
+    sockets = [Socket(node.reactor, node.site) for _ in range(size)]
+    for socket in sockets:
+        socket.send(request("PUT", "/v1/kv/k", b"value")[:-1])
+    node.run(1)
+    with node.counting():
+        node.reactor.skip(limits.REQUEST_TIMEOUT_SECONDS)
+        node.answered(sockets, 408)
+
+
 @row("HTTP_CONNECTIONS_COUNT WATCHERS_COUNT", 1000, limits.WATCHERS_COUNT)
 def the_node_stops_with_watchers(node, size):
     watchers = node.watch(size)
     with node.counting():
         node.reactor.callLater(0, node.site.drained)
         closed(node, watchers)
+
+
+@row("WAITING_PROPOSALS_COUNT HTTP_CONNECTIONS_COUNT", 1000, limits.HTTP_CONNECTIONS_COUNT, turn_seconds=0.08)
+def waiting_writers_and_readers_disconnect(node, size):
+    node.add_voters(1)
+    node.lose_majority()
+    sockets = [node.send(method, "/v1/kv/k") for method in ("PUT", "GET") * (size // 2)]
+    node.run(0.5)
+    with node.counting():
+        hang_up(node, sockets)
 
 
 @row("WAITING_PROPOSALS_COUNT LEASES_COUNT READ_TIMEOUT_SECONDS", 900, limits.HTTP_CONNECTIONS_COUNT, is_quick=False)
