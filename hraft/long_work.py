@@ -111,6 +111,10 @@ class LongWork(TurnShare):
         self._wake()
         return self._add(steps, self._short)[1]
 
+    def after_present_jobs(self) -> Deferred[None]:
+        """Fire when all steps that were added so far have run."""
+        return self.begin(in_turn())
+
     def stop(self) -> None:
         """Run no more of the present steps. Their Deferreds never fire."""
         for job in (*self._short, *self._large):

@@ -92,6 +92,14 @@ def test_work_that_begins_at_once_goes_on_later(worked):
     assert "a" == result.result
 
 
+def test_a_barrier_waits_for_short_and_large_work(worked):
+    for count in (100, 5, 100):
+        worked.work.start(worked.steps(count, count))
+    worked.work.after_present_jobs().addCallback(lambda _: worked.ended.append("barrier"))
+    worked.turns()
+    assert [5, 100, 100, "barrier"] == worked.ended
+
+
 def test_cancelled_steps_are_closed_and_leave_no_timer(worked):
     result = worked.work.start(worked.steps("a", 100))
     worked.clock.turn()

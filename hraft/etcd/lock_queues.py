@@ -28,7 +28,7 @@ from hraft.kv.commands import Command, Compare, DeleteRange, Once, OpenSession, 
 from hraft.kv.records import Record
 from hraft.kv.results import NotDone, PutDone, Refused, Result, SessionOpened, Transacted, result_of
 from hraft.kv.store import KeyValueStore
-from hraft.long_work import LongWork, Steps, in_turn
+from hraft.long_work import LongWork, Steps
 from hraft.node import NodeService
 from hraft.turn_share import LOCKS_TURN_SECONDS
 from hraft.web.plans import submit_and_apply
@@ -91,7 +91,7 @@ class LockQueues:
 
     def when_stopped(self) -> Deferred[None]:
         """After `stop`, fire when all calls have ended, and have asked the node to delete their keys."""
-        return self.endings.begin(in_turn())
+        return self.endings.after_present_jobs()
 
     def _start(self, work: Coroutine[Any, Any, T]) -> Deferred[T]:
         """Run work that ends when the node stops."""

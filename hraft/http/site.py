@@ -31,7 +31,7 @@ from hraft.http.http2 import PREFACE, Http2Connection
 from hraft.http.memory import MemoryBudget
 from hraft.http.problems import NOT_DONE, Problem, retry_later, stopping
 from hraft.http.turns import Renewals, Scheduler
-from hraft.long_work import LongWork, Steps, in_turn
+from hraft.long_work import LongWork, Steps
 from hraft.net.sockets import ACCEPTED_CONNECTIONS_COUNT, close_now
 from hraft.turn_share import CONNECTIONS_TURN_SECONDS
 
@@ -164,7 +164,7 @@ class HttpSite(ServerFactory):
 
         def after_reading() -> None:
             if self.events.jobs_count:
-                self.events.start(in_turn()).addCallback(lambda _: self.scheduler.later(after_requests))
+                self.events.after_present_jobs().addCallback(lambda _: self.scheduler.later(after_requests))
             else:
                 self.scheduler.later(after_requests)
 

@@ -19,6 +19,8 @@ from hraft.limits import DEFAULTS, StoreLimits
 
 #: The last compacted events stay in memory for watchers that have not received them yet.
 _KEPT_EVENTS_COUNT = 1_000
+#: Watchers that keep up may fall behind the history by so many times its limits, while a change is sent to thousands of them.
+OVERFLOW_FACTOR = 2
 #: Estimated memory of an event in addition to its key and values.
 EVENT_BYTES = 256
 #: Events that are searched in one step for the keys of a range, and events that share an index of their keys.
@@ -63,9 +65,9 @@ class History:
         self._kept_revision = oldest_revision
         #: The last revision that the watchers have received, if there are any. See `hold`.
         self._held_revision: int | None = None
-        #: The events after `_overflow_revision` that a revision above the limits has pushed out, including its own.
+        #: The events after `_overflow_revision` that were dropped before the watchers had them, and their size.
         self._overflow: list[Event] = []
-        self._overflow_revision = 0
+        self._overflow_revision = self._overflow_bytes = 0
         #: Whether `compact` was called, which `oldest_revision` does not show for revision 0. It is not part of a snapshot.
         self.was_compacted = False
         #: Only grows, or is replaced. So a reader can keep the list and its positions.
@@ -88,30 +90,25 @@ class History:
     def add(self, events: Sequence[Event]) -> None:
         """Add all events of one revision, and drop the oldest revisions that exceed the limits."""
         self._events += events
-        size_bytes = 0
         for event in events:
-            size_bytes += event.size_bytes
-        self.size_bytes += size_bytes
-        if size_bytes > self._limits.history_bytes and self._held_revision is not None:
-            self._drop_all_but_hold(self._held_revision)
+            self.size_bytes += event.size_bytes
         while len(self._events) - self._first > self._limits.history_events_count or self.size_bytes > self._limits.history_bytes:
             self._drop_revision()
 
     def hold(self, revision: int | None) -> None:
         """Tell up to which revision the watchers have received the changes; None if there are no watchers.
 
-        A single large deletion can empty the history. Until they have passed it, `changes_after` then still has what they need.
+        A large deletion, or fast writers, can push later changes out of the history. `changes_after` then still has them, up to
+        OVERFLOW_FACTOR times the limits of the history and one more revision.
         """
         self._held_revision = revision
-        if self._overflow and (revision is None or revision >= self._overflow[-1].revision):
+        if self._overflow and revision is None:
             self._overflow = []
-
-    def _drop_all_but_hold(self, revision: int) -> None:
-        if not self._overflow:
-            self._overflow_revision = max(revision, self._kept_revision)
-        self._overflow += self._events[self._place_after(self._overflow_revision) :]
-        self.oldest_revision = self._kept_revision = self._events[-1].revision
-        self._events, self._blocks, self._first, self.size_bytes = [], {}, 0, 0
+        elif self._overflow and revision is not None and revision > self._overflow_revision:
+            count = bisect_right(self._overflow, revision, key=_revision_of)
+            if count < len(self._overflow):
+                self._overflow_bytes -= sum(event.size_bytes for event in self._overflow[:count])
+            self._overflow, self._overflow_revision = self._overflow[count:], revision
 
     def compact(self, revision: int) -> None:
         """Remove the changes up to and including `revision` from the history. The last ones stay available to `changes_after`."""
@@ -171,13 +168,23 @@ class History:
 
     def _drop_revision(self) -> None:
         """Drop the oldest revision as a whole: a watcher could not detect missing events."""
-        events = self._events
+        events, first, size_bytes, earlier_revision = self._events, self._first, self.size_bytes, self._kept_revision
         self._kept_revision = events[self._first].revision
         self.oldest_revision = max(self.oldest_revision, self._kept_revision)
-        if self._overflow:  # There is a gap behind it now.
-            self._overflow = []
         while self._first < len(events) and events[self._first].revision == self._kept_revision:
             self.size_bytes -= events[self._first].size_bytes
             self._first += 1
+        if self._held_revision is not None and self._kept_revision > self._held_revision:
+            self._add_overflow(earlier_revision, events[first : self._first], size_bytes - self.size_bytes)
         if self._first * 2 > len(events):
             self._events, self._blocks, self._first = events[self._first :], {}, 0
+
+    def _add_overflow(self, earlier_revision: int, events: list[Event], size_bytes: int) -> None:
+        is_full = (
+            len(self._overflow) >= OVERFLOW_FACTOR * self._limits.history_events_count
+            or self._overflow_bytes >= OVERFLOW_FACTOR * self._limits.history_bytes
+        )
+        if is_full or not self._overflow:
+            self._overflow, self._overflow_revision, self._overflow_bytes = [], earlier_revision, 0
+        self._overflow += events
+        self._overflow_bytes += size_bytes

@@ -498,7 +498,7 @@ class Hub:
     def _deliver(self) -> None:
         """Begin a round now, unless one is running."""
         if not self.delivering.jobs_count and self._has_news():
-            self.delivering.begin(self._round()).addCallbacks(self._round_ended, self._failed)
+            self.delivering.begin(self._rounds()).addCallbacks(self._round_ended, self._failed)
 
     def _round_ended(self, _: None) -> None:
         if self._has_news():
@@ -509,6 +509,14 @@ class Hub:
         _log.failure("internal error; all watches are ended", failure)
         for watcher in list(self._watchers):
             self._disconnect(watcher, stopping())
+
+    def _rounds(self) -> Steps[None]:
+        """Send what is new by now. The clock decides how much of that fits into a turn, and not the size of a round."""
+        revision = self._store().revision
+        yield from self._round()
+        while self._watchers and self._position < min(revision, self._store().revision):
+            yield
+            yield from self._round()
 
     def _round(self) -> Steps[None]:
         """Send some of the changes after the hub's position to the groups, and advance the position."""

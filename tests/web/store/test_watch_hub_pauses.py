@@ -165,4 +165,30 @@ def test_watchers_do_not_change_the_replicated_history(later_count):
         each.change(put("a"), deletion, *(put("b", "x" * 2000) for _ in range(later_count)))
     assert list(unwatched.store.snapshot()) == list(watched.store.snapshot())
     watched.settle()
-    assert (later_count == 5) == (stream.ended_with is not None)  # There must be no gap behind the deletion.
+    # The deletion fills the overflow, so the next change that leaves the history ends the watch.
+    assert (later_count == 5) == (stream.ended_with is not None)
+
+
+def test_the_hub_keeps_up_with_writers_of_large_values_that_nobody_watches():
+    watched = Watched(KeyValueStore(StoreLimits(history_bytes=2_000_000)))
+    stream = watched.watch(WatchFilter(b"quiet", None))
+    for _ in range(20):
+        watched.change(*[put("large", "x" * 100_000)] * 8)
+        watched.clock.turn()
+    watched.change(put("quiet"))
+    watched.settle()
+    assert [(161, ["quiet=1"])] == told(stream.data)
+
+
+@pytest.mark.parametrize(("writes_count", "has_ended"), [(25, False), (40, True)])
+def test_writers_may_pass_the_history_while_a_change_is_sent_but_only_so_far(writes_count, has_ended):
+    watched = Watched(KeyValueStore(StoreLimits(history_events_count=10)))
+    watched.hub.delivering.slice_seconds = 0.0
+    streams = [watched.watch() for _ in range(5)]
+    for _ in range(3):
+        watched.change(put("a"))
+        watched.clock.turn()
+        watched.change(*[put("b")] * writes_count)
+        watched.settle()
+    assert [has_ended] * 5 == [stream.ended_with is not None for stream in streams]
+    assert has_ended or list(range(1, watched.store.revision + 1)) == [revision for revision, _ in told(streams[4].data)]
