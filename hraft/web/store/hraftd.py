@@ -92,8 +92,10 @@ def _check_parameters(request: Request) -> None:
 
 
 def _large(key: str, value: bytes) -> Steps[Response]:
-    """Bytes that are not text take long to replace."""
     yield
+    if value.isascii():
+        return Response(200, _EXISTS, go_json({key: value.decode()}))
+    # Bytes that are not text take long to replace.
     decoder, parts = codecs.getincrementaldecoder("utf-8")("replace"), [b'{%b:"' % go_json(key)]
     for start in range(0, len(value), STEP_BYTES):
         parts.append(go_json(decoder.decode(value[start : start + STEP_BYTES], start + STEP_BYTES >= len(value)))[1:-1])
