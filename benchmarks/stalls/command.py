@@ -22,7 +22,7 @@ from hraft.operating_system.processes import allow_files
 
 _FILES_COUNT = 20_000
 #: A row that takes longer has failed.
-_PATIENCE_SECONDS = 400
+_PATIENCE_SECONDS = 150
 _HEADS = (
     "input",
     "system",
@@ -38,13 +38,14 @@ _HEADS = (
 def stalls(arguments: argparse.Namespace) -> None:
     """Measure the rows whose names contain one of the words of `--rows`."""
     allow_files(_FILES_COUNT)
+    loop = asyncio.new_event_loop()  # One for all rows, because gRPC goes on calling a loop that it has used.
     print(f"| {' | '.join(_HEADS)} |\n{'| --- ' * len(_HEADS)}|", flush=True)
     for row in ROWS:
         for name in arguments.systems.split(","):
             is_wanted = any(word in row.run.__name__ for word in arguments.rows.split(","))
             if is_wanted and (name != "etcd" or row.has_etcd):
                 with tempfile.TemporaryDirectory(dir=arguments.directory) as folder:
-                    _run(row, _system(name, Path(folder)), arguments.nodes)
+                    _run(row, _system(name, Path(folder)), arguments.nodes, loop)
 
 
 def _system(name: str, folder: Path) -> System:
@@ -55,10 +56,10 @@ def _system(name: str, folder: Path) -> System:
     return system
 
 
-def _run(row: Row, system: System, nodes_count: int) -> None:
+def _run(row: Row, system: System, nodes_count: int, loop: asyncio.AbstractEventLoop) -> None:
     try:
         system.start(nodes_count)
-        asyncio.run(asyncio.wait_for(row.run(system.port, partial(_meter, system)), _PATIENCE_SECONDS))
+        loop.run_until_complete(asyncio.wait_for(row.run(system.port, partial(_meter, system)), _PATIENCE_SECONDS))
     except Exception as error:  # A stalled cluster fails in many ways, and the other rows are still of interest.
         print(f"| {row.run.__name__} | {system.name} | failed: {' '.join(repr(error).split())[:200]} |", flush=True)
     finally:

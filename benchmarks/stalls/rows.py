@@ -28,7 +28,7 @@ _CHANNELS_COUNT = 20
 
 class Row(NamedTuple):
     run: Callable[[int, Meter], Coroutine[Any, Any, None]]
-    #: Whether it uses only the API of etcd.
+    #: Whether it runs on etcd, too.
     has_etcd: bool
 
 
@@ -244,7 +244,7 @@ async def million_keys(port: int, meter: Meter) -> None:
 ROWS = (
     Row(http_watchers, has_etcd=False),
     Row(grpc_watchers, has_etcd=True),
-    Row(election, has_etcd=True),
+    Row(election, has_etcd=False),
     Row(many_leases, has_etcd=False),
     Row(large_lease, has_etcd=True),
     Row(history, has_etcd=False),

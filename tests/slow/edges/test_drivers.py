@@ -484,7 +484,7 @@ def test_objects_that_were_created_before_a_fork(endpoint: str) -> None:
     """A lock, an election and a watch at module level work in the workers of Celery, and of gunicorn with --preload."""
     command = [sys.executable, "-W", "ignore:This process:DeprecationWarning", "-c", PRELOADED, endpoint]  # As in `test_fork`.
     ended = subprocess.run(command, capture_output=True, text=True, check=False)
-    assert (0, "") == (ended.returncode, ended.stderr)
+    assert (0, "") == (ended.returncode, ended.stderr), ended.stderr
 
 
 def test_a_client_as_an_argument_of_another_process() -> None:
