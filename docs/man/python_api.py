@@ -24,13 +24,40 @@ _CONSTRUCTED = {
     *("AsyncioClient", "BlockingClient", "TwistedClient", "HraftService", "Cluster", "Faults", "NodeProcess"),
     *("Compare", "Delete", "Get", "Increment", "Put", "Txn", "SnapshotPolicy", "Timing"),
 }
+#: The sections of the page, with their names in order. Exceptions and the names of `hraft.testing` follow by themselves.
+_TASKS = {
+    "Clients": "AsyncioClient BlockingClient TwistedClient Credentials read_credentials",
+    "Keys": "KeyValue Page PutResult DeleteResult",
+    "Live settings": "TypedMirror Mirror BlockingTypedMirror BlockingMirror",
+    "Locks and jobs": "Lock Fence LockHolder JobRun BlockingLock BlockingJobRun",
+    "Elections": "LeaderElection Incumbent Observation BlockingElection",
+    "Watches": "Watch Change Event BlockingWatch",
+    "Leases": "Lease LeaseTimes LeaseListed BlockingLease",
+    "Transactions": "Compare Comparison Put Get Delete Increment Txn TxnResult PutDone GetDone DeleteDone TxnDone",
+    "Members": "ClusterView Member",
+    "Embedding a node": "HraftService StateMachine parse_options Applied ReadLevel NodeSettings SnapshotPolicy Timing",
+}
+#: The methods of a client by task. Those of other classes are in alphabetical order.
+_CLIENT_TASKS = {
+    "Keys": "get put delete increment ttl items get_many count delete_prefix delete_range txn",
+    "Following changes": "mirror watch",
+    "Coordination": "lock once elect",
+    "Leases": "lease renew revoke lease_times leases",
+    "Operating": "cluster status snapshot add_member promote_member remove_member replace_member transfer_leadership",
+    "Others": "ask close",
+}
 
 
 def reference() -> Iterator[str]:
     """Yield the lines for each public class and function."""
-    for module in (hraft, hraft.testing):
-        yield f"\n## `{module.__name__}`"
-        for name in sorted(module.__all__):
+    values = {name: getattr(hraft, name) for name in sorted(hraft.__all__)}
+    errors = [name for name, value in values.items() if inspect.isclass(value) and issubclass(value, Exception)]
+    sections = [(title, hraft, names.split()) for title, names in _TASKS.items()]
+    sections.append(("Exceptions", hraft, errors))
+    sections.append(("`hraft.testing`", hraft.testing, sorted(hraft.testing.__all__)))
+    for title, module, names in sections:
+        yield f"\n## {title}"
+        for name in names:
             value = getattr(module, name)
             yield f"\n### {name}"
             if name in _CONSTRUCTED or (inspect.isfunction(value) and module is hraft):  # hraft.testing only has fixtures.
@@ -43,20 +70,30 @@ def reference() -> Iterator[str]:
 
 def _of_members(name: str, kind: type) -> Iterator[str]:
     if issubclass(kind, msgspec.Struct) and name not in (*_CONSTRUCTED, "Credentials"):
-        yield f"\nFields: {', '.join(f'`{field}`' for field in kind.__struct_fields__)}."
+        types = _field_types(kind)
+        yield f"\nFields: {', '.join(f'`{field}: {types[field]}`' for field in kind.__struct_fields__)}."
     if issubclass(kind, Exception):
         parents = kind.__mro__[1 : kind.__mro__.index(Exception)]
         bases = [each.__name__ for each in parents if each.__name__ in hraft.__all__ or each.__module__ == "builtins"]
         yield f"\nBase classes: {', '.join(f'`{base}`' for base in bases or ['Exception'])}."
     members = _members(kind)
     if twin := _TWINS.get(name):
-        shared = sorted(members.keys() & _members(getattr(hraft, twin)).keys())
-        yield f"\nAs in [{twin}](#{twin.lower()}): {', '.join('`' + call.partition('(')[0] + '`' for call in shared)}."
-        members = {call: each for call, each in members.items() if call not in shared}
-    for call, member in members.items():
-        yield f"\n#### {name}.{call.partition('(')[0]}"
-        if "(" in call:
-            yield f"\n`{'await ' if inspect.iscoroutinefunction(inspect.unwrap(member)) else ''}{call}{_result(member)}`"
+        twins = _members(getattr(hraft, twin))
+        shared = [key for key in members if key in twins and _arguments(members[key]) == _arguments(twins[key])]
+        yield f"\nAs in [{twin}](#{twin.lower()}): {', '.join(f'`{key}`' for key in shared)}."
+        members = {key: member for key, member in members.items() if key not in shared}
+    if kind is hraft.AsyncioClient:
+        yield ""
+        for task, keys in _CLIENT_TASKS.items():
+            yield f"- {task}: " + ", ".join(f"[`{key}`](#asyncioclient{key})" for key in keys.split())
+        members = {key: members[key] for keys in _CLIENT_TASKS.values() for key in keys.split()}
+    for key, member in members.items():
+        yield f"\n#### {name}.{key}"
+        if not isinstance(inspect.getattr_static(kind, key), property):
+            prefix = "await " if inspect.iscoroutinefunction(inspect.unwrap(member)) else ""
+            yield f"\n`{prefix}{_call(key, member)}{_result(member)}`"
+        elif _result(member):
+            yield f"\n`{key}: {inspect.signature(member).return_annotation}`"
         if member.__doc__:
             yield _text(member.__doc__)
 
@@ -72,21 +109,40 @@ def _result(function: Any) -> str:
 
 
 def _members(kind: type) -> dict[str, Any]:
-    """Return the functions of the methods and properties that hraft defines, by how they are written."""
+    """Return the functions of the methods and properties that hraft defines, by their names."""
     own = (vars(each) for each in reversed(kind.__mro__) if each.__module__.startswith("hraft"))
     found = {}
     for name, member in sorted({name: member for names in own for name, member in names.items()}.items()):
         function = member.fget if isinstance(member, property) else getattr(member, "__func__", member)
         if not name.startswith("_") and inspect.isfunction(function) and function.__module__ != "hraft.old_names":
-            found[name if isinstance(member, property) else _call(name, function)] = function
+            found[name] = function
     return found
 
 
+def _field_types(kind: type) -> dict[str, str]:
+    """Return the types of the fields as they are written in the source."""
+    return {name: text for each in reversed(kind.__mro__) for name, text in inspect.get_annotations(each).items()}
+
+
+def _arguments(function: Any) -> list[str]:
+    return [name for name in inspect.signature(function).parameters if name not in ("self", "cls")]
+
+
+class _Source(str):
+    """Text that a signature shows without quotes."""
+
+    def __repr__(self) -> str:
+        return str(self)
+
+
 def _call(name: str, function: Any) -> str:
-    """Return a name with its arguments. Only plain defaults are shown: the text of others differs between versions."""
+    """Return a name with its arguments and their types. Only plain defaults are shown: others differ between versions."""
+    is_struct = inspect.isclass(function) and issubclass(function, msgspec.Struct)
     parameters = []
-    for each in inspect.signature(function).parameters.values():
-        if each.name not in ("self", "cls"):
-            is_plain = each.default in (each.empty, None, ()) or type(each.default) in (bool, int, float, str, bytes)
-            parameters.append(each.replace(annotation=each.empty, default=each.default if is_plain else ...))
-    return f"{name}{inspect.Signature(parameters)}".replace("Ellipsis", "...")
+    for argument in _arguments(function):
+        each = inspect.signature(function).parameters[argument]
+        is_plain = each.default in (each.empty, None, ()) or type(each.default) in (bool, int, float, str, bytes)
+        written = _field_types(function)[argument] if is_struct else each.annotation
+        annotation = _Source(written) if isinstance(written, str) else each.empty
+        parameters.append(each.replace(annotation=annotation, default=each.default if is_plain else _Source("...")))
+    return f"{name}{inspect.Signature(parameters)}"

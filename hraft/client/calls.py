@@ -130,8 +130,8 @@ class Calls:
     ) -> Page:
         """Return the first keys with the prefix, or of the range [start, end).
 
-        `after=page.next` returns the next page, and with `revision=page.revision` it is of the same state. That needs nodes of
-        hraft 0.3, and raises Compacted if the cluster no longer has the revision.
+        `after=page.next` returns the next page, and with `revision=page.revision` it is of the same state. Raises Compacted if
+        the cluster no longer has the revision.
         """
         request = _page_request(prefix, start, end, after, limit, keys_only, level, max_lag_seconds, min_revision, revision)
         response = check_success(await self._call(request))

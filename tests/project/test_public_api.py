@@ -57,7 +57,7 @@ def test_a_script_without_pytest_can_use_the_classes_for_tests() -> None:
 
 def test_the_reference_lists_every_public_name() -> None:
     page = (DOCS / "api.md").read_text("utf-8").partition("## `hraft.testing`")[0]
-    assert sorted(hraft.__all__) == re.findall(r"^### (\w+)$", page, re.MULTILINE)
+    assert sorted(hraft.__all__) == sorted(re.findall(r"^### (\w+)$", page, re.MULTILINE))
 
 
 def test_the_reference_has_the_fields_of_results() -> None:
@@ -66,7 +66,7 @@ def test_the_reference_has_the_fields_of_results() -> None:
     assert len(rows) > 15
     for name, fields in rows:
         kind = getattr(hraft, name)
-        assert list(kind.__struct_fields__) == re.findall(r"`(\w+)`", fields), name
+        assert list(kind.__struct_fields__) == re.findall(r"`(\w+): ", fields), name
         properties = [key for key, member in public_members(kind) if isinstance(member, property)]
         assert properties == re.findall(rf"^#### {name}\.(\w+)$", page, re.MULTILINE), name
 
@@ -76,6 +76,12 @@ def test_the_reference_has_the_methods_of_the_client_and_the_cluster() -> None:
         names = set(re.findall(rf"^#### {kind.__name__}\.(\w+)$", (DOCS / "api.md").read_text("utf-8"), re.MULTILINE))
         assert {name for name, member in public_members(kind) if callable(member)} <= names <= set(dir(kind))
         assert len(names) > 20
+
+
+def test_the_reference_has_the_types_of_parameters() -> None:
+    calls = re.findall(r"^`(?:await )?\w+\((.+)\).*`$", (DOCS / "api.md").read_text("utf-8"), re.MULTILINE)
+    assert len(calls) > 50
+    assert [] == [call for call in calls if ": " not in call]
 
 
 def test_examples_use_only_the_public_api() -> None:

@@ -117,6 +117,13 @@ def test_every_alarm_has_a_section() -> None:
     assert set() == set(ADVICE) - set(re.findall(r"^### (\w+)$", ALARMS, re.MULTILINE))
 
 
+def test_every_alert_is_named() -> None:
+    """An operator searches the page for the name in a notification."""
+    alerts = re.findall(r"- alert: (\w+)", (ROOT / "hraft" / "deploy" / "prometheus-alerts.yml").read_text("utf-8"))
+    assert len(alerts) > 20
+    assert set() == set(alerts) - set(re.findall(r"\w+", ALARMS))
+
+
 def test_no_row_is_of_the_past() -> None:
     """Phrases that no longer occur in hraft waste the reader's time. Codes are checked above."""
     texts = [sentence(node) for _, node in sources() if isinstance(node, ast.Constant | ast.JoinedStr)]

@@ -51,12 +51,8 @@ class LockHandle:
 class Lock(LockHandle):
     """A distributed lock. `async with client.lock("name") as fence:` acquires and releases it.
 
-    Each task or thread needs its own Lock: call `client.lock` again with the same name.
-
-    A second user of one object gets RuntimeError while the first holds the lock or is in its block, and a `release` in its
-    `finally` does nothing. Only blocks are fully protected against such sharing: after a plain `acquire` and a loss, the object
-    belongs to the next user that acquires it. And a second user that catches the error must not call `release` later, when
-    another one may hold the lock.
+    Never share a Lock object between threads or tasks: call `client.lock` with the same name in each. Acquiring an object
+    that is in use raises RuntimeError, but a plain `release` of a shared object can release the lock of another task.
     """
 
     _lease: tuple[LeaseKeeper, Lease] | None = None
@@ -88,7 +84,7 @@ class Lock(LockHandle):
     async def holder(self) -> LockHolder | None:
         """Return who holds the lock, or None if it is free. Of several holders, return the first.
 
-        Clients of etcd and of hraft 0.1 have not stored who they are.
+        Clients of etcd do not store who they are.
         """
         return await self._contender.holder()
 

@@ -12,7 +12,7 @@ from functools import partial
 
 import pytest
 
-from tests.support.client_examples import examples
+from tests.support.client_examples import example, examples
 from tests.support.paths import ROOT
 from tests.support.processes import PATIENCE_SECONDS, PATIENT, ProcessCluster, wait_until
 from tests.support.requirements import needs_program
@@ -122,6 +122,23 @@ def test_the_test_of_the_readme_passes_and_crashes_the_leader_in_the_middle(hraf
     exec(source, names)
     [test] = [value for name, value in names.items() if name.startswith("test_")]
     test(hraft_cluster)
+
+
+ROLLOUT = """
+for percent in ("0", "10", "50", "100"):
+    with BlockingClient() as client:
+        client.put("flags/new_checkout_percent", percent)
+    flags.sync()
+    print([user for user in range(1000) if has_new_checkout(user)])
+"""
+
+
+def test_the_recipe_for_feature_flags_adds_users_as_the_percentage_grows(hraft_node):
+    program = example("recipes.md", "class Flags") + ROLLOUT
+    printed = subprocess.check_output([sys.executable, "-c", program], text=True, timeout=PATIENCE_SECONDS)
+    none, tenth, half, everyone = (set(json.loads(line)) for line in printed.splitlines())
+    assert none < tenth < half < everyone
+    assert [0, 100, 500, 1000] == [round(len(users), -2) for users in (none, tenth, half, everyone)]
 
 
 def test_the_page_of_concepts_prints_what_its_comments_show(hraft_node):
