@@ -4,6 +4,10 @@ A log whose newest segment is gone, or is an earlier copy, is valid in itself. O
 
 The file names a batch only after that batch is durable, and the numbers of batches only grow. So every version of the file stays
 true: it does no harm if a crash loses its last change, or if an earlier release continues the log without changing it.
+
+The file is changed in place. A start syncs the log before it changes the file. The file is synced at each start and stop, and
+when a new segment is created, before its first batch is acknowledged. Otherwise it is written without a sync: with
+`commit.json`, up to five times a second, and a second after any other change.
 """
 
 from __future__ import annotations

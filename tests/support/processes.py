@@ -1,6 +1,16 @@
 """Start, stop, kill and query real `twist hraft` processes on this machine.
 
 Every wait has a deadline and a description. Every process is stopped at the end of the test.
+
+To avoid random failures:
+
+- Wait for a condition with a deadline of a minute. Never check a duration: busy machines are slow.
+- Use `cluster.start(3, *PATIENT)` if the leader must stay the same.
+- A node writes its log in a thread: use `node.wait_for_log(words)`. Check at the end that something is *not* in the log.
+- Nodes start from a fork server, and so share one hash seed, unless the test changes their command or environment. A test of
+  the start itself, or of a process's command line or umask, needs the mark `real_starts`. `HRAFT_REAL_STARTS=1` applies that to
+  all tests, as the release run does.
+- Take ports from `tests/support/ports.py`.
 """
 
 from __future__ import annotations

@@ -3,6 +3,11 @@
 Revisions order the states of one cluster, and a lower one never replaces a higher one. No clock decides between two clusters, or
 after a cluster was put back to an earlier copy of its directories. There, a state in the file is obsolete if a linearizable read
 that began after the file was seen finds another cluster, or a lower revision.
+
+A writer locks `PATH.lock` (with `lockf`, or `_locking` on Windows), reads `PATH`, writes and syncs `PATH.new`, and renames that
+to `PATH`. All three files have mode 0600. After a power cut, `PATH` has the old or the new content. The next writer removes a
+`PATH.new` that a killed one has left. Readers take no lock. A writer replaces a file that is damaged, or has another prefix or
+format.
 """
 
 from __future__ import annotations

@@ -1,6 +1,11 @@
 """Each limit, alone and in pairs: an input of any size, and what a node does with it.
 
 A row names the numbers of `hraft.limits` that it covers. The other numbers are in WITHOUT_ROW, each with a reason.
+
+A row gives a real node in memory the same input at two sizes, ten times apart. The test counts lines of Python and copied bytes
+instead of time, and the node's clock advances with that count. A failure names the busiest functions.
+`tests/slow/test_stalls.py` runs the rows with small inputs and a faster clock, and `tests/long/test_stalls.py` with larger
+inputs.
 """
 
 from __future__ import annotations
