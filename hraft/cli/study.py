@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import os
+import re
+import shutil
 import sys
+import textwrap
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from importlib import import_module
@@ -11,31 +15,50 @@ import click
 
 from hraft.errors import printable
 from hraft.kv.json_input import in_utf8
-from hraft.study import stories
+from hraft.study import LESSONS, stories
 from hraft.study.notation import LEGEND, table_of
+from hraft.study.rules import RULES
 from hraft.study.stage import Stage, WrongStep, steps_in
 
 _FILE_BYTES = 1024 * 1024
+_COLOURS = ("magenta", "cyan", "green", "yellow", "blue", "red")
+#: `term 2`, or an entry such as `3.2`, but not the number of a section.
+_TERM = re.compile(r"\bterm (\d{1,9})\b|(?<!Section )(?<![\w.])\d+\.(\d{1,9})\b(?!\.)")
 
 
 @click.command()
 @click.argument("story", required=False)
-def study(story: str | None) -> None:
+@click.option(
+    "--without",
+    type=click.Choice(list(RULES)),
+    metavar="RULE",
+    help=f"Play without one rule of Raft, until that does harm: {', '.join(RULES)}.",
+)
+def study(story: str | None, without: str | None) -> None:
     """Step through Raft, on the code that also runs a cluster. This needs no node.
 
-    Without STORY, list the stories. STORY can also be a file with one step in each line, or - to type the steps. The step `help`
-    lists them. On a terminal, a story waits for Enter after each step. The exit code is 2 if a step of a file or pipe is wrong.
+    Without STORY, list the lessons in the order of learning, and the other stories. STORY can also be a file with one step in
+    each line, or - to type the steps. The step `help` lists them. On a terminal, a story waits for Enter after each step. The
+    exit code is 2 if a step of a file or pipe is wrong.
     """
     known, is_terminal = stories(), sys.stdin.isatty() and sys.stdout.isatty()
     if story is None:
-        for name, text in known.items():
-            _say(f"{name:20} {text.splitlines()[0].removeprefix('# ')}")
-        _say("\nBegin with `hraft study election`. With `hraft study -`, you type the steps.")
+        if without:
+            raise click.UsageError(f"--without needs a story, as in `hraft study {without} --without {without}`")
+        _list(known)
     elif story == "-" and sys.stdin.isatty():
-        _say("Type steps such as `timeout n1` and `deliver`. `help` lists them, and `quit` ends.")
-        _play(enumerate(_typed(), 1), is_terminal=True, is_typed=True)
+        _play(enumerate(_typed(), 1), without, is_terminal=True, is_typed=True)
     else:
-        _play(steps_in(known.get(story) or _read(story)), is_terminal)
+        _play(steps_in(known.get(story) or _read(story)), without, is_terminal)
+
+
+def _list(known: dict[str, str]) -> None:
+    titles = {name: text.splitlines()[0].removeprefix("# ") for name, text in known.items()}
+    for name, title in titles.items():
+        _say(f"{name:20}{title}")
+        if name == LESSONS[-1]:
+            _say("More stories:")
+    _say("Begin with `hraft study election`. `--help` tells how to take a rule out.")
 
 
 def _say(text: str) -> None:
@@ -82,29 +105,92 @@ def _goes_on() -> bool:
     return False
 
 
-def _play(lines: Iterable[tuple[int, str]], is_terminal: bool, is_typed: bool = False) -> None:
-    stage, must_wait = Stage(), False
-    _say(f"{LEGEND}\n")
+def _paint(text: str, term: int) -> str:
+    if os.environ.get("NO_COLOR"):
+        return text
+    return click.style(text, fg=_COLOURS[term % len(_COLOURS)])
+
+
+class _Screen:
+    """Prints a play. On a terminal, it wraps lines between words, colours terms, and waits before a line would scroll away."""
+
+    def __init__(self, is_terminal: bool) -> None:
+        self.is_terminal = is_terminal
+        self.lines_count = 0
+
+    def say(self, *lines: str) -> None:
+        if not self.is_terminal:
+            _say("\n".join(lines))
+            return
+        width = max(20, shutil.get_terminal_size().columns)
+        for line in lines:
+            indent = "# " if line.startswith("#") else " " * (len(line) - len(line.lstrip()) + 4)
+            for part in textwrap.wrap(printable(line), width, subsequent_indent=indent, break_on_hyphens=False) or [""]:
+                self._print([_TERM.sub(lambda match: _paint(match[0], int(match[1] or match[2])), part)])
+
+    def table(self, stage: Stage) -> None:
+        if self.is_terminal:
+            rows = table_of(stage.cluster, shutil.get_terminal_size().columns - 4, _paint)
+            self._print(["", *(f"    {row}" for row in rows), ""])
+        else:
+            self.say("", *(f"    {row}" for row in table_of(stage.cluster)), "")
+
+    def wait(self) -> None:
+        """Wait for Enter, or end the command."""
+        if not _goes_on():
+            raise click.exceptions.Exit
+        self.lines_count = 0
+
+    def _print(self, lines: list[str]) -> None:
+        if self.lines_count and self.lines_count + len(lines) >= shutil.get_terminal_size().lines:
+            self.wait()
+        click.echo("\n".join(lines))
+        self.lines_count += len(lines)
+
+
+def _play(lines: Iterable[tuple[int, str]], without: str | None, is_terminal: bool, is_typed: bool = False) -> None:
+    stage, screen, must_wait = Stage(without), _Screen(is_terminal and sys.stdout.isatty()), False
+    screen.say(*LEGEND.splitlines(), "")
+    if without:
+        screen.say(f"Without the rule {without}, {RULES[without].absence}.", "")
     if is_typed:
-        _show(stage, [])
+        screen.say("Type steps such as `campaign n1` and `deliver`. `help` lists them; `quit` ends.")
+        screen.table(stage)
     for number, line in lines:
         if not line:
             continue
-        if line.lower() == "quit" or (must_wait and not _goes_on()):
-            return
+        if line.lower() == "quit":
+            break
+        if must_wait:
+            screen.wait()
         is_step = not line.startswith("#")
         must_wait = is_step and is_terminal and not is_typed
-        if not is_typed:
-            _say(f"> {line}" if is_step else line)
+        if is_typed:
+            screen.lines_count = 1
+        else:
+            screen.say(f"> {line}" if is_step else line)
         try:
             if is_step:
-                _show(stage, stage.play(line), has_table=not line.startswith(("help", "entries-per-message")))
+                _show(screen, stage, line)
         except WrongStep as error:
             if not is_terminal:
                 raise click.UsageError(f"line {number}: {error}") from error
-            _say(f"line {number}: {error}")
+            screen.say(f"line {number}: {error}")
+        if stage.harm and not is_typed:
+            return
+    if without and not stage.harm:
+        screen.say(f"These steps did no harm without {without}. `hraft study {without} --without {without}` shows some that do.")
 
 
-def _show(stage: Stage, told: list[str], has_table: bool = True) -> None:
-    for line in (*told, "", *table_of(stage.cluster), "") if has_table else told:
-        _say(f"    {line}".rstrip())
+def _show(screen: _Screen, stage: Stage, step: str) -> None:
+    """Play a step, and print what has happened, the table, and last the harm."""
+    told = stage.play(step)
+    harm = [line for line in told if line.startswith("Harm: ")]
+    is_help = step.lower().startswith("help")
+    for line in told:
+        if line not in harm:
+            screen.say(line if is_help else f"    {line}")
+    if not (is_help or step.startswith("entries-per-message")):
+        screen.table(stage)
+    for line in harm:
+        screen.say(line)

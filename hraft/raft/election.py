@@ -125,6 +125,11 @@ def _count(state: RaftState, campaign: Campaign) -> None:
         state.become_follower(state.term, None)
 
 
+def _is_vote_free(state: RaftState, candidate: str) -> bool:
+    """Return whether this node has voted for no other candidate in this term, so that only one can win (Section 3.4)."""
+    return state.hard_state.voted_for in (None, candidate)
+
+
 def _is_up_to_date(state: RaftState, candidate_last: EntryId) -> bool:
     """Return whether a candidate's log is at least as up to date as this node's (Section 3.6.1).
 
@@ -160,7 +165,7 @@ def on_pre_vote_response(state: RaftState, voter: str, response: PreVoteResponse
 
 def on_request_vote(state: RaftState, candidate: str, request: RequestVote) -> None:
     """Vote for at most one candidate per term, if its log is up to date. The vote is saved before it is sent (E1, E2)."""
-    is_free = state.hard_state.voted_for in (None, candidate)
+    is_free = _is_vote_free(state, candidate)
     is_granted = is_free and _is_up_to_date(state, EntryId(request.last_log_term, request.last_log_index))
     explain_vote(state, candidate, request, is_granted)
     if is_granted:

@@ -9,8 +9,11 @@ from hraft.raft.types import Entry, PreVote, RequestVote
 def explain_vote(state: RaftState, candidate: str, request: PreVote | RequestVote, is_granted: bool = False) -> None:
     """Note a vote with its reason. The words are the same as long as a candidate repeats its request."""
     kind = "pre-vote" if isinstance(request, PreVote) else "vote"
-    reason = f"the log of {candidate} is up to date" if is_granted else _reason_for_refusal(state, candidate, request)
-    state.decision = f"{'granted' if is_granted else 'refused'} {candidate} its {kind} for term {request.term}: {reason}"
+    if is_granted:
+        state.decision = f"granted {candidate} its {kind} for term {request.term}: the log of {candidate} is up to date"
+    else:
+        reason = _reason_for_refusal(state, candidate, request)
+        state.decision = f"refused to {kind} for {candidate} in term {request.term}: {reason}"
 
 
 def _reason_for_refusal(state: RaftState, candidate: str, request: PreVote | RequestVote) -> str:

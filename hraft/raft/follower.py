@@ -37,7 +37,7 @@ def on_append_entries(state: RaftState, leader: str, request: AppendEntries) -> 
     committed = request.entries[: max(0, min(state.commit_index, request.leader_commit) - prev.index)]
     _check_not_contradicted(state, committed[-1].id if committed else prev, request.leader_commit)
     base = state.log.base
-    if prev.index >= base.index and not state.log.holds(prev):
+    if prev.index >= base.index and not _has_previous_entry(state, prev):
         _refuse(state, leader, request)
         return
     entries = request.entries
@@ -50,6 +50,11 @@ def on_append_entries(state: RaftState, leader: str, request: AppendEntries) -> 
     last_sent_index = request.prev_log_index + len(request.entries)
     state.commit_index = max(state.commit_index, min(request.leader_commit, last_sent_index))  # L7
     _accept(state, leader, request, last_sent_index)
+
+
+def _has_previous_entry(state: RaftState, prev: EntryId) -> bool:
+    """Return whether the log has the entry before the new ones. Then both logs are equal up to that entry (Section 3.5)."""
+    return state.log.holds(prev)
 
 
 def on_message_arriving(state: RaftState, sender: str) -> None:

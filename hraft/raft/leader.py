@@ -267,10 +267,15 @@ def advance_commit(state: RaftState, leadership: Leadership) -> None:
         for voter in state.configuration.voters
     ]
     index = quorum.committed_index(match_indexes)
-    if index <= state.commit_index or state.log.term_at(index) != state.term:
+    if index <= state.commit_index or not _is_of_own_term(state, index):
         return
     leadership.uncommitted_bytes -= size_of(state.log.between(state.commit_index + 1, index))
     state.commit_index = index
+
+
+def _is_of_own_term(state: RaftState, index: int) -> bool:
+    """Return whether an entry is of this leader's term. An older one can be replaced although a majority has it (Figure 3.7)."""
+    return state.log.term_at(index) == state.term
 
 
 def after_event(state: RaftState, leadership: Leadership) -> None:

@@ -112,14 +112,14 @@ class RaftState:
         self.settings = settings
         self.choose = choose
         # Persistent state.
-        self.hard_state = hard_state
+        self._restore_term_and_vote(hard_state)
         self.log = Log(base, entries)
         require(
             base == ORIGIN if snapshot is None else self.log.holds(snapshot.id),
             f"a log after {base} up to {self.log.last} does not fit {snapshot}",
         )
         self.snapshot = snapshot
-        self.persistence = PersistenceTracker(self.log, hard_state)
+        self.persistence = PersistenceTracker(self.log, self.hard_state)
         # Volatile state.
         self.configurations = ConfigurationHistory(snapshot, entries)
         self.commit_index = self.snapshot_index
@@ -145,6 +145,10 @@ class RaftState:
         #: The vote or the dropped entries of the last message, in words for people. Usually empty.
         self.decision = ""
         self.reset_election_timer()
+
+    def _restore_term_and_vote(self, saved: HardState) -> None:
+        """Continue with the saved term and vote, so that a restart allows no second vote in that term (Section 3.8)."""
+        self.hard_state = saved
 
     @property
     def term(self) -> int:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from hraft.raft.codec import new_entry
-from hraft.raft.invariants import check_state, check_step, facts
+from hraft.raft.invariants import Facts, check_state, check_step, facts
 from hraft.raft.node import RaftNode
 from hraft.raft.types import (
     ORIGIN,
@@ -177,6 +177,12 @@ class Cluster:
         self.refused: list[str] = []
         #: Gets the name of a node and the words for each of its votes and repairs.
         self.on_decision: Callable[[str, str], object] = lambda name, words: None
+        #: Gets the name of a node and each entry that it applies.
+        self.on_apply: Callable[[str, Entry], object] = lambda name, entry: None
+        #: Groups of nodes that exchange no messages with the other nodes.
+        self.partitions: list[frozenset[str]] = []
+        #: What has gone wrong for the users. Only a cluster that lacks a rule of Raft gets that far.
+        self.harm: str | None = None
         self.marks: Counter[str] = Counter()
         for name in configuration.members:
             self.start(name, Disk(HardState(1), entries=[first_entry(configuration)]))
@@ -186,6 +192,10 @@ class Cluster:
 
     def __getitem__(self, name: str) -> RaftNode:
         return self.servers[name].up
+
+    def is_separated(self, envelope: Envelope) -> bool:
+        """Return whether a partition lies between the sender and the receiver."""
+        return any((envelope.sender in group) != (envelope.to in group) for group in self.partitions)
 
     # --- events ----------------------------------------------------------------------------------
 
@@ -227,12 +237,14 @@ class Cluster:
         node = server.node
         if isinstance(envelope.message, InstallSnapshot):
             server.digests[envelope.message.snapshot.id] = self.history[envelope.message.snapshot.index - 1].digest
-        refused: list[str | None] = []
-        self.act(envelope.to, lambda: refused.append(node.step(envelope)))
+        self.act(envelope.to, lambda: self._step(node, envelope))
+
+    def _step(self, node: RaftNode, envelope: Envelope) -> None:
+        reason = node.step(envelope)
         if node.decision:
             self.on_decision(envelope.to, node.decision)
-        if refused[0] is not None:
-            self.refused.append(refused[0])
+        if reason is not None:
+            self.refused.append(reason)
 
     def saved(self, name: str) -> None:
         """The save on its way is durable."""
@@ -268,9 +280,7 @@ class Cluster:
         try:
             return event()
         finally:
-            after = facts(state)
-            check_state(state)
-            check_step(before, after)
+            self._check_event(server, before)
             if before.last.index > state.log.base.index and not state.log.holds(before.last):
                 self._mark_truncation(server, configuration)
             self._observe(server)
@@ -292,6 +302,7 @@ class Cluster:
             if ready.restore is not None:
                 server.applied_index, server.digest = ready.restore.index, server.digests[ready.restore.id]
             for entry in ready.committed:
+                self.on_apply(name, entry)
                 self._apply(server, entry)
             server.reads += ready.reads
         if is_busy:
@@ -307,6 +318,10 @@ class Cluster:
         self.wire.append(envelope)
 
     # --- what must always hold -------------------------------------------------------------------
+
+    def _check_event(self, server: Server, before: Facts) -> None:
+        check_state(server.up.state)
+        check_step(before, facts(server.up.state))
 
     def _write(self, server: Server, save: Save) -> None:
         """Put a save on disk; no disk ever loses a committed entry that it had."""
@@ -418,10 +433,10 @@ class Cluster:
         """Deliver and save until all is quiet. Nothing comes from or to `cut`; disks of `stalled` do nothing."""
         while True:
             self.save_all(*stalled)
-            if not self.wire:
+            if not self.wire or self.harm:
                 return
             envelope = self.wire.pop(0)
-            if envelope.sender not in cut and envelope.to not in cut:
+            if envelope.sender not in cut and envelope.to not in cut and not self.is_separated(envelope):
                 self.deliver(envelope)
 
     def pass_time(self, ticks: int, *cut: str, stalled: Sequence[str] = ()) -> None:
@@ -431,6 +446,8 @@ class Cluster:
                 if server.node is not None:
                     self.tick(name)
             self.pump(*cut, stalled=stalled)
+            if self.harm:
+                return
 
     def propose(self, name: str, command: bytes = b"{}") -> EntryId:
         entry_id = self.act(name, lambda: self[name].propose(command))

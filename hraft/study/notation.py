@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable
 
 from hraft.raft.types import (
     AppendEntries,
@@ -20,10 +21,13 @@ from hraft.raft.types import (
 from hraft.study.cluster import Cluster, Server
 
 LEGEND = (
-    "3.2:x is entry 3 of term 2, with the command x. Below a message that arrives, indented, is what its receiver does.\n"
-    "The table has the term of each entry below its index, or s if a snapshot has replaced it. Entry 1 lists the members.\n"
-    "match: how far a follower's log equals the leader's. next: its next entry. probe: the leader still looks for that.\n"
-    "A tick is the unit of time. Rounds number the heartbeats. Sections are those of Ongaro's dissertation."
+    "3.2:x is entry 3 of term 2, with the command x. Entry 1 lists the members.\n"
+    "Below a message that arrives, indented, is what its receiver does.\n"
+    "The table has each entry's term below its index, or s if it is in a snapshot.\n"
+    "inbox: the messages that wait for a node. A tick is the unit of time.\n"
+    "match: how far a follower's log equals the leader's. next: its next entry.\n"
+    "probe: the leader does not yet know where the two logs agree.\n"
+    "Rounds number the heartbeats. Sections are those of Ongaro's dissertation."
 )
 #: The table shows the last entries.
 _COLUMNS_COUNT = 20
@@ -49,6 +53,8 @@ def text_of(message: Message) -> str:
         read_round = f" round {message.read_round}" if message.read_round else ""
         if message.success:
             return f"AppendEntriesResponse term {message.term} match {message.match_index}{read_round}"
+        if not message.conflict_index:
+            return f"AppendEntriesResponse term {message.term} refused: the leader's term is over"
         hint = f"its log ends at {message.last_log_index}"
         if message.conflict_term:
             hint += f", and has term {message.conflict_term} from {message.conflict_index} on"
@@ -58,8 +64,7 @@ def text_of(message: Message) -> str:
     if isinstance(message, PreVoteResponse | RequestVoteResponse):
         return f"{type(message).__name__} term {message.term} {'granted' if message.vote_granted else 'refused'}"
     if isinstance(message, PreVote | RequestVote):
-        transfer = " transfer" if isinstance(message, RequestVote) and message.leadership_transfer else ""
-        return f"{type(message).__name__} term {message.term} last {message.last_log_index}.{message.last_log_term}{transfer}"
+        return f"{type(message).__name__} term {message.term} last {message.last_log_index}.{message.last_log_term}"
     words = [f"{name} {getattr(message, name)}" for name in message.__struct_fields__]
     return f"{type(message).__name__} {' '.join(words)}"
 
@@ -77,12 +82,16 @@ def text_of_save(save: Save) -> str:
     return " ".join(words)
 
 
-def table_of(cluster: Cluster) -> list[str]:
-    """Return the state of all nodes, and the messages that wait for them. For a node that is down, it is that of its disk."""
+def table_of(cluster: Cluster, width: int = 1000, paint: Callable[[str, int], str] = lambda text, term: text) -> list[str]:
+    """Return the state of all nodes, and the messages that wait for them. For a node that is down, it is that of its disk.
+
+    The oldest entries are left out until the lines fit `width`. `paint` gets each cell that is a term, and may colour it.
+    """
     servers, waiting = cluster.servers.values(), Counter(envelope.to for envelope in cluster.wire)
     last_index = max((server.node or server.disk).last_index for server in servers)
     indexes = range(max(1, last_index - _COLUMNS_COUNT + 1), last_index + 1)
-    rows = [["node", "role", "term", "vote", "commit", "inbox", "log", *map(str, indexes)]]
+    headings = ["node", "role", "term", "vote", "commit", "inbox", "log"]
+    rows = [[*headings, *map(str, indexes)]]
     for server in servers:
         node = server.node
         state = (node.state if node else server.disk).hard_state
@@ -90,7 +99,17 @@ def table_of(cluster: Cluster) -> list[str]:
         cells = server.name, role, state.term, state.voted_for or "-", commit, waiting[server.name], ""
         rows.append([*map(str, cells), *(_term_at(server, index) for index in indexes)])
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
+    log_column = len(headings)
+    while len(widths) > log_column + 1 and sum(widths) + 2 * (len(widths) - 1) > width:
+        for row in (*rows, widths):
+            del row[log_column]
+    lines = [list(map(str.ljust, row, widths)) for row in rows]
+    for line in lines[1:]:
+        for column in (headings.index("term"), *range(log_column, len(widths))):
+            if (term := line[column].strip()).isdecimal():
+                line[column] = line[column].replace(term, paint(term, int(term)))
+    table = ["  ".join(line).rstrip() for line in lines]
+    return table + [f"partition: {' '.join(sorted(group))}" for group in cluster.partitions]
 
 
 def _term_at(server: Server, index: int) -> str:

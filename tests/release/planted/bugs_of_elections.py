@@ -243,8 +243,8 @@ TRANSFER = (
         "T5",
         "a transfer allows a second vote in the same term",
         "raft/election",
-        "    is_free = state.hard_state.voted_for in (None, candidate)\n",
-        "    is_free = state.hard_state.voted_for in (None, candidate) or request.leadership_transfer\n",
+        "    is_free = _is_vote_free(state, candidate)\n",
+        "    is_free = _is_vote_free(state, candidate) or request.leadership_transfer\n",
     ),
     bug(
         "T6",
