@@ -119,6 +119,7 @@ class _Screen:
         self.lines_count = 0
 
     def say(self, *lines: str) -> None:
+        """Print lines of text."""
         if not self.is_terminal:
             _say("\n".join(lines))
             return
@@ -129,6 +130,7 @@ class _Screen:
                 self._print([_TERM.sub(lambda match: _paint(match[0], int(match[1] or match[2])), part)])
 
     def table(self, stage: Stage) -> None:
+        """Print the table of the nodes, on one page."""
         if self.is_terminal:
             rows = table_of(stage.cluster, shutil.get_terminal_size().columns - 4, _paint)
             self._print(["", *(f"    {row}" for row in rows), ""])

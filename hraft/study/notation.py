@@ -101,7 +101,8 @@ def table_of(cluster: Cluster, width: int = 1000, paint: Callable[[str, int], st
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     log_column = len(headings)
     while len(widths) > log_column + 1 and sum(widths) + 2 * (len(widths) - 1) > width:
-        for row in (*rows, widths):
+        del widths[log_column]
+        for row in rows:
             del row[log_column]
     lines = [list(map(str.ljust, row, widths)) for row in rows]
     for line in lines[1:]:

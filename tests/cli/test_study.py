@@ -12,8 +12,9 @@ import pytest
 from click.testing import CliRunner
 
 from hraft.cli.main import main
-from hraft.study import stories
+from hraft.study import LESSONS, stories
 from hraft.study.notation import table_of
+from hraft.study.rules import RULES
 from hraft.study.stage import STEPS, Stage, WrongStep
 from tests.support.paths import ROOT
 from tests.support.requirements import needs_posix
@@ -104,8 +105,8 @@ def test_a_restart_ends_the_stall_of_a_disk():
     ("story", "typed", "shown", "absent"),
     [
         ("-", b"oops\ntimeout n1\nquit\n", "line 1: .*pre-candidate", "Error"),
-        ("election", b"\nq\n", "> timeout n1", "> deliver"),
-        ("election", b"crash n1\nq\n", "takes no other steps", "> timeout n1"),
+        ("election", b"\nq\n", "> campaign n1", "> deliver"),
+        ("election", b"crash n1\nq\n", "takes no other steps", "> campaign n1"),
     ],
 )
 def test_a_terminal_waits_and_goes_on_after_a_wrong_step(story, typed, shown, absent):
@@ -129,16 +130,24 @@ def test_the_functions_for_the_rules_of_figure_2_exist():
     assert all(callable(resolve_name(f"hraft.raft.{name}")) for name in names)
 
 
-def test_the_page_quotes_what_its_stories_print():
-    sections = re.findall(r"^    hraft study ([\w-]+)\n(.*?)\n## ", PAGE, re.MULTILINE | re.DOTALL)
-    assert len(sections) == 4
-    for name, text in sections:
-        printed = set(map(str.strip, study(name).splitlines()))
-        assert {line.strip() for line in text.splitlines() if line.startswith("    ")} - printed == set()
+def test_the_page_quotes_what_its_lessons_print():
+    sections = re.findall(r"^    hraft study ([^\n]+)\n(.*?)(?=\n##|\n    hraft study )", PAGE, re.MULTILINE | re.DOTALL)
+    assert len(sections) == 7
+    for words, text in sections:
+        printed = " ".join(study(*words.split()).split())
+        quoted = [" ".join(line.split()) for line in text.splitlines() if line.startswith("    ")]
+        assert [line for line in quoted if line not in printed] == []
+
+
+def test_the_page_names_each_lesson_and_the_function_of_each_rule():
+    assert all(re.search(rf"hraft study {name}\b", PAGE) for name in LESSONS)
+    assert all(f".{rule.name}`" in PAGE for rule in RULES.values())
 
 
 def test_the_steps_of_the_page_end_with_a_refused_vote():
-    assert re.search("n2 refused n3 .* less up to date", study("-", typed=re.search(r"```text\n(.*?)```", PAGE, re.DOTALL)[1]))
+    assert re.search(
+        "n2 refused to vote for n3 .* less up to date", study("-", typed=re.search(r"```text\n(.*?)```", PAGE, re.DOTALL)[1])
+    )
 
 
 def test_time_alone_elects_a_leader():

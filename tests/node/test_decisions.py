@@ -49,5 +49,5 @@ def test_a_refusal_has_its_reason(earlier, request_, reason):
     cores = Cores(voters("a", "b", "c"))
     cores.deliver_from("c", "a", earlier)
     cores.deliver_from("b", "a", request_)
-    assert cores["a"].decision.startswith("refused b")
+    assert cores["a"].decision.startswith(("refused to vote for b ", "refused to pre-vote for b "))
     assert reason in cores["a"].decision
