@@ -1,0 +1,266 @@
+// Draws the play that recording.py has recorded. Words are only inserted as text, never as markup.
+"use strict";
+
+const byId = (id) => document.getElementById(id);
+const play = JSON.parse(byId("play").textContent);
+
+// Lengths are pixels on a screen of 1280 by 720.
+const WIDTH = 1240, HEADING_HEIGHT = 26, CELL_WIDTH = 44, STATE_WIDTH = 190, LETTER_WIDTH = 9.5;
+// The width of one unit of time, in which a message can arrive.
+const WIDEST_UNIT = 84, NARROWEST_UNIT = 44;
+// Each term has a colour and a pattern, which repeat after eight terms.
+const TERMS = [
+  ["#e4e4e4", ""],
+  ["#9fd3f5", "M0 10L10 0"],
+  ["#ffc266", "M5 0V10"],
+  ["#93dcb8", "M0 0L10 10"],
+  ["#f2b3d6", "M0 5H10"],
+  ["#f3ea70", "M0 0L10 10M0 10L10 0"],
+  ["#c9bcf5", "M3 5H7"],
+  ["#f7a894", "M5 0V10M0 5H10"],
+];
+
+let position = 0;
+
+function add(parent, tag, attributes, words = "") {
+  const element = document.createElementNS(parent.namespaceURI, tag);
+  for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
+  element.textContent = words;
+  parent.append(element);
+  return element;
+}
+
+const write = (parent, x, y, words, style = "") => add(parent, "text", { x, y, class: style }, words);
+const fillOf = (term) => `url(#term-${(term + TERMS.length - 1) % TERMS.length})`;
+const shortened = (words, length) => ([...words].length > length ? [...words].slice(0, length - 1).join("") + "…" : words);
+
+function drawArrow(parent, [x1, y1], [x2, y2], fate, isPast = false) {
+  const group = add(parent, "g", { class: `message ${fate}${isPast ? " past" : ""}` });
+  add(group, "line", { x1, y1, x2, y2 });
+  if (fate === "delivered") {
+    const degrees = (Math.atan2(y2 - y1, x2 - x1) * 180) / Math.PI;
+    add(group, "path", { class: "head", d: "M2 0L-13 6V-6Z", transform: `translate(${x2} ${y2}) rotate(${degrees})` });
+  } else if (fate === "lost") {
+    add(group, "path", { d: `M${x2 - 7} ${y2 - 7}l14 14m0 -14l-14 14` });
+  } else {
+    add(group, "circle", { cx: x2, cy: y2, r: 6 });
+  }
+  return group;
+}
+
+function drawZigzag(parent, left, right, y) {
+  const points = [];
+  for (let x = Math.ceil(left / 7); x <= right / 7; x++) points.push(`${x * 7},${y + (x % 2 ? 4 : -4)}`);
+  add(parent, "polyline", { class: "partition", points: points.join(" ") });
+}
+
+function drawLegend() {
+  const legend = byId("legend");
+  TERMS.forEach(([colour, d], number) => {
+    const pattern = add(legend, "pattern", { id: `term-${number}`, width: 10, height: 10, patternUnits: "userSpaceOnUse" });
+    add(pattern, "rect", { width: 10, height: 10, fill: colour });
+    if (d) add(pattern, "path", { d, stroke: "#000", "stroke-opacity": 0.22, "stroke-width": 1.5 });
+  });
+  ["delivered", "waiting", "lost"].forEach((fate, number) => {
+    drawArrow(legend, [number * 145, 13], [number * 145 + 40, 13], fate);
+    write(legend, number * 145 + 52, 13, fate, "small");
+  });
+  drawZigzag(legend, 400, 442, 13);
+  write(legend, 450, 13, "partition", "small");
+  write(legend, 550, 13, "Numbers in bars and logs are terms.", "small");
+  for (const [x, style, words] of [[940, "entry committed", "committed"], [1085, "entry", "not committed"]]) {
+    add(legend, "rect", { x, y: 3, width: 26, height: 20, class: style, fill: fillOf(1) });
+    write(legend, x + 34, 13, words, "small");
+  }
+}
+
+// Returns where things are. The diagram scrolls, so that it always ends with the present step.
+function layoutOf(frame, scene, height) {
+  const left = 16 + 14 * Math.max(...frame.nodes.map((node) => node.name.length));
+  const logsLeft = WIDTH - 4 - CELL_WIDTH * Math.max(4, scene.columns_count);
+  const right = logsLeft - STATE_WIDTH - 14;
+  const unit = Math.max(NARROWEST_UNIT, Math.min(WIDEST_UNIT, (right - left) / (frame.end - frame.start + 2)));
+  const earliest = Math.max(0, frame.end + 0.9 - (right - left) / unit);
+  const rowHeight = (height - HEADING_HEIGHT) / frame.nodes.length;
+  const rows = new Map(frame.nodes.map((node, row) => [node.name, HEADING_HEIGHT + (row + 0.5) * rowHeight]));
+  return {
+    left, right, logsLeft, earliest, rowHeight, height,
+    barHeight: Math.min(26, rowHeight * 0.55),
+    x: (time) => left + (time - earliest) * unit,
+    y: (name) => rows.get(name),
+  };
+}
+
+function drawLanes(diagram, frame, scene, layout) {
+  for (const { name } of frame.nodes) {
+    add(diagram, "path", { class: "future", d: `M${layout.x(frame.end + 0.8)} ${layout.y(name)}H${layout.right}` });
+    const changes = scene.changes.filter((change) => change.node === name && change.frame <= position);
+    changes.forEach(({ time, role, term }, number) => {
+      const x = Math.max(layout.left + 2, layout.x(time)), y = layout.y(name);
+      const width = layout.x(changes[number + 1]?.time ?? frame.end + 0.8) - x;
+      if (width <= 0) return;
+      const bar = { x, y: y - layout.barHeight / 2, width, height: layout.barHeight, class: `lane ${role}`, fill: fillOf(term) };
+      add(diagram, "rect", bar);
+      const choices = role === "down" ? ["crashed", "down"] : [`${role} ${term}`, `${role.slice(0, 4)}. ${term}`, `${term}`];
+      const words = choices.find((each) => each.length * LETTER_WIDTH + 6 < width);
+      if (words) write(diagram, x + 5, y, words, { down: "small down", leader: "small strong halo" }[role] ?? "small halo");
+    });
+  }
+}
+
+function drawPartitions(diagram, frame, layout) {
+  for (let number = position; number >= 0; number--) {
+    const { scene, nodes, start, end } = play.frames[number];
+    if (scene !== frame.scene || end < layout.earliest) return;
+    nodes.forEach((node, row) => {
+      if (row === 0 || node.side === nodes[row - 1].side) return;
+      const right = layout.x(number === position ? end + 0.8 : end);
+      drawZigzag(diagram, Math.max(layout.left, layout.x(start)), right, layout.y(node.name) - layout.rowHeight / 2);
+    });
+  }
+}
+
+function drawMessages(diagram, scene, layout) {
+  const labels = [];
+  for (const message of scene.messages) {
+    if (message.sent_frame > position) break;
+    const hasEnded = message.fate !== "waiting" && message.end_frame <= position;
+    const fate = hasEnded ? message.fate : "waiting";
+    const frame = play.frames[position];
+    const endTime = hasEnded ? message.end_time : frame.end + 0.6;
+    if (endTime < layout.earliest) continue;
+    const direction = Math.sign(layout.y(message.to) - layout.y(message.sender));
+    const gap = fate === "delivered" ? 0 : Math.min(9, layout.rowHeight / 8);
+    const from = [layout.x(message.sent_time), layout.y(message.sender) + (direction * layout.barHeight) / 2];
+    const to = [layout.x(endTime), layout.y(message.to) - direction * (layout.barHeight / 2 + gap)];
+    const isPast = hasEnded && message.end_frame < position;
+    add(drawArrow(diagram, from, to, fate, isPast), "title", {}, `${message.sender}->${message.to} ${message.text}`);
+    if (!isPast) labels.push({ message, from, to });
+  }
+  drawLabels(diagram, labels, layout);
+}
+
+// Puts each label on its arrow, between two lanes. A label is left out if it would cover another one.
+function drawLabels(diagram, labels, layout) {
+  if (layout.rowHeight - layout.barHeight < 16) return;
+  const taken = [];
+  for (const { message, from, to } of labels) {
+    const direction = Math.sign(to[1] - from[1]);
+    const halfWidth = (message.label.length * LETTER_WIDTH) / 2 + 6;
+    const stride = direction * layout.rowHeight;
+    for (let y = layout.y(message.sender) + stride / 2; (to[1] - y) * direction > -8; y += stride) {
+      let x = from[0] + ((to[0] - from[0]) * (y - from[1])) / (to[1] - from[1] || 1);
+      // The end of the arrow tells the fate of the message, and must stay visible.
+      x = Math.min(x, to[0] - halfWidth - 4);
+      if (x < layout.left) continue;
+      x = Math.max(x, layout.left + halfWidth);
+      if (taken.some((other) => Math.abs(other.y - y) < 16 && Math.abs(other.x - x) < other.halfWidth + halfWidth)) continue;
+      taken.push({ x, y, halfWidth });
+      write(diagram, x, y, message.label, "small strong middle halo");
+      break;
+    }
+  }
+}
+
+function drawNodes(picture, frame, layout) {
+  const stateLeft = layout.right + 14, isRoomy = layout.rowHeight >= 44;
+  const cellHeight = Math.min(46, layout.rowHeight - 7);
+  const cellLeft = (index) => layout.logsLeft + (index - frame.first_index) * CELL_WIDTH;
+  write(picture, layout.left, 11, "time →", "small");
+  write(picture, layout.logsLeft - 88, 11, "log index", "small");
+  const lastIndex = Math.max(...frame.nodes.map((node) => node.log.at(-1)?.index ?? 0));
+  for (let index = frame.first_index; index <= lastIndex; index++) {
+    write(picture, cellLeft(index) + CELL_WIDTH / 2 - 2, 11, index, "small middle");
+  }
+  for (const node of frame.nodes) {
+    const y = layout.y(node.name), row = add(picture, "g", { class: "node" });
+    const role = node.role === "down" ? "crashed" : node.role;
+    const vote = node.vote ? `, vote ${shortened(node.vote, 6)}` : "";
+    write(row, 0, y, node.name, "large strong");
+    if (isRoomy) {
+      write(row, stateLeft, y - 11, role, node.role === "leader" ? "large strong" : "");
+      write(row, stateLeft, y + 11, `term ${node.term}${vote}`);
+    } else {
+      write(row, stateLeft, y, `${role}, term ${node.term}`, node.role === "leader" ? "small strong" : "small");
+    }
+    for (const { index, term, word, is_committed } of node.log) {
+      const cell = add(row, "g", { class: "cell" }), x = cellLeft(index), middle = x + CELL_WIDTH / 2 - 2;
+      const box = { x, y: y - cellHeight / 2, width: CELL_WIDTH - 5, height: cellHeight };
+      add(cell, "rect", { ...box, class: is_committed ? "entry committed" : "entry", fill: term ? fillOf(term) : "#fff" });
+      add(cell, "title", {}, term ? `entry ${index} of term ${term}: ${word}` : `entry ${index} is in a snapshot`);
+      write(cell, middle, isRoomy ? y - 9 : y, term || "s", "strong middle halo");
+      if (isRoomy && word) {
+        const text = write(cell, middle, y + 9, shortened(word, 4), "small middle halo");
+        if (text.getComputedTextLength() > box.width - 6) text.style.fontSize = "12px";
+      }
+    }
+  }
+}
+
+function drawPicture(frame) {
+  const picture = byId("picture"), scene = play.scenes[frame.scene];
+  const box = picture.getBoundingClientRect();
+  const height = Math.max(HEADING_HEIGHT + 30 * frame.nodes.length, (WIDTH * box.height) / (box.width || 1));
+  const layout = layoutOf(frame, scene, height);
+  picture.setAttribute("viewBox", `0 0 ${WIDTH} ${height}`);
+  picture.replaceChildren();
+  const area = { x: layout.left, y: 0, width: layout.right - layout.left, height };
+  add(add(picture, "clipPath", { id: "area" }), "rect", area);
+  const diagram = add(picture, "g", { "clip-path": "url(#area)" });
+  if (frame.step) {
+    const x = layout.x(frame.start);
+    add(diagram, "rect", { class: "now", x, y: 0, width: layout.x(frame.end + 0.8) - x, height });
+  }
+  drawPartitions(diagram, frame, layout);
+  drawLanes(diagram, frame, scene, layout);
+  drawMessages(diagram, scene, layout);
+  drawNodes(picture, frame, layout);
+}
+
+function drawWords(frame) {
+  byId("sentence").textContent = play.sentences[frame.sentence];
+  byId("step").textContent = frame.step ? `> ${frame.step}` : "";
+  byId("told").replaceChildren();
+  for (const line of frame.told) add(byId("told"), "p", {}, line);
+  byId("told").scrollTop = 0;
+  const clients = byId("clients");
+  clients.replaceChildren();
+  play.frames.slice(0, position + 1).forEach((earlier) => {
+    if (earlier.scene !== frame.scene) return;
+    for (const line of earlier.answers) add(clients, "p", { class: earlier === frame ? "new" : "" }, line);
+  });
+  if (!clients.childElementCount) add(clients, "p", {}, "Nothing yet.");
+  byId("harm").hidden = !frame.harm;
+  byId("harm").textContent = frame.harm;
+  clients.scrollTop = clients.scrollHeight;
+}
+
+function show(wanted) {
+  const last = play.frames.length - 1;
+  position = Math.max(0, Math.min(last, wanted));
+  byId("position").textContent = `${position} / ${last}`;
+  byId("slider").value = position;
+  byId("back").disabled = position === 0;
+  byId("forward").disabled = position === last;
+  drawWords(play.frames[position]);
+  drawPicture(play.frames[position]);
+}
+
+document.title = `${play.title}: hraft study`;
+byId("title").textContent = play.title;
+byId("rule").textContent = play.without ? `without the rule ${play.without}` : "with all rules";
+byId("rule").className = play.without ? "removed" : "";
+byId("slider").max = play.frames.length - 1;
+byId("slider").addEventListener("input", (event) => show(Number(event.target.value)));
+byId("back").addEventListener("click", () => show(position - 1));
+byId("forward").addEventListener("click", () => show(position + 1));
+addEventListener("resize", () => show(position));
+addEventListener("keydown", (event) => {
+  // Remote controls for presentations send PageUp and PageDown.
+  const moves = { ArrowLeft: -1, PageUp: -1, ArrowRight: 1, PageDown: 1, Home: -Infinity, End: Infinity };
+  if (!(event.key in moves) || event.altKey || event.ctrlKey || event.metaKey) return;
+  event.preventDefault();
+  show(position + moves[event.key]);
+});
+drawLegend();
+show(0);
