@@ -5,10 +5,13 @@ The time is logical, as in Lamport's diagrams: a message takes at least one unit
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import re
+from collections.abc import Iterable, Sequence
+from itertools import pairwise
 from typing import Literal
 
 import msgspec
+from msgspec.structs import replace
 
 from hraft.errors import printable
 from hraft.raft.types import (
@@ -26,6 +29,7 @@ from hraft.raft.types import (
 )
 from hraft.study.cluster import Cluster, Server
 from hraft.study.notation import text_of
+from hraft.study.rules import RULES
 from hraft.study.stage import Stage, WrongStep
 
 #: A frame has the last entries of the logs.
@@ -34,6 +38,10 @@ _COLUMNS_COUNT = 11
 _VISIBLE_TIME = 30
 #: The time between two events of one node.
 _EVENT_TIME = 0.25
+#: A frame has the last answers, and the last clients that wait.
+_CLIENTS_COUNT = 20
+_ANSWER = re.compile(r" *[\w-]+ (tells|leaves) its client")
+_SENTENCE_ENDS = (".", "!", "?")
 
 
 class Cell(msgspec.Struct, frozen=True):
@@ -46,13 +54,12 @@ class Cell(msgspec.Struct, frozen=True):
 
 
 class NodeState(msgspec.Struct, frozen=True):
-    """A node after a step, or its disk if the role is "down". Nodes with the same `side` can reach each other."""
+    """A node after a step, or its disk if the role is "down"."""
 
     name: str
     role: str
     term: int
     vote: str | None
-    side: int
     log: list[Cell]
 
 
@@ -78,13 +85,25 @@ class Arrow(msgspec.Struct):
     fate: Literal["waiting", "delivered", "lost"] = "waiting"
     end_time: float = 0
     end_frame: int = 0
+    #: The `Barrier.above` of the partition in which the message was lost.
+    barrier: str | None = None
+
+
+class Barrier(msgspec.Struct, frozen=True):
+    """A partition during one step, between the node `above` and the next node of the diagram."""
+
+    above: str
+    start: float
+    end: float
+    frame: int
 
 
 class Scene(msgspec.Struct):
-    """The history of one cluster. The step `voters` begins another scene."""
+    """The history of one cluster. The steps `voters` and `undo` begin another scene."""
 
     messages: list[Arrow] = []
     changes: list[Change] = []
+    barriers: list[Barrier] = []
     columns_count: int = 0
 
 
@@ -98,128 +117,145 @@ class Frame(msgspec.Struct, frozen=True):
     end: float
     told: list[str]
     answers: list[str]
+    new_answers_count: int
+    waiting: list[str]
     harm: str
     first_index: int
     nodes: list[NodeState]
 
 
 class Recording(msgspec.Struct):
-    """A whole play. `without` is the rule that was removed."""
+    """A whole play. `without` is the rule that was removed, and `absence` tells what the nodes do instead."""
 
     title: str
     without: str | None
+    absence: str
     sentences: list[str] = []
     scenes: list[Scene] = []
     frames: list[Frame] = []
 
 
-def record(title: str, lines: Iterable[str], without: str | None = None) -> Recording:
-    """Play steps and comments on a new stage. A wrong step gets a frame with its error message."""
-    recorder = _Recorder(Recording(printable(title), without))
-    for line in filter(None, lines):
-        if line.startswith("#"):
-            recorder.comment(printable(line.lstrip("#").strip()))
-        else:
-            recorder.step(line)
-    return recorder.finish()
+def record(title: str, lines: Iterable[tuple[int, str]], without: str | None = None, is_typed: bool = False) -> Recording:
+    """Play numbered steps and comments on a new stage, until they do harm. Raises WrongStep.
+
+    Typed steps go on after the harm, and a wrong one is left out.
+    """
+    recorder = _Recorder(Recording(printable(title), without, RULES[without].absence if without else ""))
+    for number, line in lines:
+        if line.lower() == "quit" or (recorder.stage.harm and not is_typed):
+            break
+        try:
+            if line.startswith("#"):
+                recorder.comment(printable(line.lstrip("#").strip()))
+            elif line:
+                recorder.step(line)
+        except WrongStep as error:
+            if not is_typed:
+                raise WrongStep(f"line {number}: {error}") from error
+    recorder.show_comment()
+    return recorder.recording
 
 
 class _Recorder:
     """Turns steps and comments into frames."""
 
     def __init__(self, recording: Recording) -> None:
-        self._recording = recording
-        self._stage = Stage()
-        self._timeline = _Timeline(self._stage.cluster, 0)
+        self.recording = recording
+        self.stage = Stage(recording.without)
+        self._timeline = _Timeline(self.stage.cluster)
         #: The comment that no frame shows yet.
         self._comment = ""
         recording.sentences.append("")
         recording.scenes.append(self._timeline.scene)
-        self._add_frame()
+        recording.frames.append(self._frame())
 
     def comment(self, words: str) -> None:
-        """A comment belongs to the next step. A complete sentence before another comment gets a frame of its own."""
-        recording = self._recording
-        if self._comment.endswith((".", "!", "?")):
-            self._show_comment()
+        """Keep a comment for the next step. The title, and a sentence before another comment, get a frame without a step."""
+        if self._comment.endswith(_SENTENCE_ENDS):
+            self.show_comment()
         self._comment = f"{self._comment} {words}".strip()
-        if len(recording.frames) == 1 and not recording.sentences[0] and self._comment.endswith((".", "!", "?")):
-            self._show_comment()
+        if self._is_title() and self._comment.endswith(_SENTENCE_ENDS):
+            self.show_comment()
 
-    def step(self, line: str) -> None:
-        recording, stage = self._recording, self._stage
-        self._timeline.begin_step(len(recording.frames))
-        try:
-            told = stage.play(line)
-        except WrongStep as error:
-            told = [str(error)]
-        self._timeline.end_step()
-        if stage.cluster is not self._timeline.cluster:
-            self._begin_scene()
-        self._add_frame(line, told)
-
-    def finish(self) -> Recording:
-        if self._comment:
-            self._show_comment()
-        return self._recording
-
-    def _show_comment(self) -> None:
-        recording = self._recording
-        if len(recording.frames) == 1 and not recording.sentences[0]:
-            recording.sentences[0], self._comment = self._comment, ""
-        else:
+    def show_comment(self) -> None:
+        if self._is_title():
+            self.recording.sentences[0], self._comment = self._comment, ""
+        elif self._comment:
             self._add_frame()
 
+    def step(self, line: str) -> None:
+        try:
+            told = self._timeline.play(self.stage, line, len(self.recording.frames))
+        finally:
+            if self.stage.cluster is not self._timeline.cluster:
+                self._begin_scene()
+        self._add_frame(line, told)
+
+    def _is_title(self) -> bool:
+        return len(self.recording.frames) == 1 and not self.recording.sentences[0]
+
     def _begin_scene(self) -> None:
-        recording, previous = self._recording, self._timeline
-        self._timeline = _Timeline(self._stage.cluster, 0)
+        """Follow the stage to another cluster. After `undo`, that one has a history, which must be observed in a replay."""
+        recording, played = self.recording, self.stage.played
+        is_default_unused = len(recording.scenes) == 1 and self._timeline.is_unused
+        if played and played[-1].startswith("voters "):
+            self._timeline = _Timeline(self.stage.cluster)
+        else:
+            self.stage = Stage(recording.without)
+            self._timeline = _Timeline(self.stage.cluster)
+            for line in played:
+                self._timeline.play(self.stage, line, 0)
+                if self.stage.cluster is not self._timeline.cluster:
+                    self._timeline = _Timeline(self.stage.cluster)
+            self._timeline.forget_invisible_messages(0)
         recording.scenes.append(self._timeline.scene)
-        if len(recording.scenes) == 2 and previous.is_unused:
+        if is_default_unused:
             # A play that begins by choosing its voters never shows the default ones.
             start = self._frame()
-            recording.frames[:] = [
-                msgspec.structs.replace(start, sentence=frame.sentence, step=frame.step, told=frame.told)
-                for frame in recording.frames
-            ]
+            for number, frame in enumerate(recording.frames):
+                recording.frames[number] = replace(start, sentence=frame.sentence, step=frame.step, told=frame.told)
 
-    def _add_frame(self, step: str = "", told: Iterable[str] = ()) -> None:
+    def _add_frame(self, step: str = "", told: Sequence[str] = ()) -> None:
         if self._comment:
-            self._recording.sentences.append(self._comment)
+            self.recording.sentences.append(self._comment)
             self._comment = ""
-        self._recording.frames.append(self._frame(step, told))
+        self.recording.frames.append(self._frame(step, told))
 
-    def _frame(self, step: str = "", told: Iterable[str] = ()) -> Frame:
-        stage, timeline = self._stage, self._timeline
+    def _frame(self, step: str = "", told: Sequence[str] = ()) -> Frame:
+        stage, timeline = self.stage, self._timeline
         servers = stage.cluster.servers.values()
         last_index = max((server.node or server.disk).last_index for server in servers)
         first_index = max(1, last_index - _COLUMNS_COUNT + 1)
         timeline.scene.columns_count = max(timeline.scene.columns_count, last_index - first_index + 1)
+        waiting = [f"The client of {name} waits for {word}." for (name, _), word in stage.clients.waiting.items()]
         return Frame(
-            scene=len(self._recording.scenes) - 1,
-            sentence=len(self._recording.sentences) - 1,
+            scene=len(self.recording.scenes) - 1,
+            sentence=len(self.recording.sentences) - 1,
             step=printable(step),
             start=timeline.start,
             end=timeline.end,
-            told=[printable(line) for line in told],
-            answers=[],
-            harm="",
+            told=[printable(line) for line in told if not (_ANSWER.match(line) or line.startswith("Harm: "))],
+            answers=timeline.answers[-_CLIENTS_COUNT:],
+            new_answers_count=sum(1 for line in told if _ANSWER.match(line)),
+            waiting=[printable(line) for line in waiting[-_CLIENTS_COUNT:]],
+            harm=printable(stage.harm or ""),
             first_index=first_index,
-            nodes=[_state_of(server, 0, first_index) for server in servers],
+            nodes=[_state_of(server, first_index) for server in servers],
         )
 
 
 class _Timeline:
     """Observes the events of one cluster, by wrapping the methods through which all of them pass."""
 
-    def __init__(self, cluster: Cluster, frame: int) -> None:
+    def __init__(self, cluster: Cluster) -> None:
         self.cluster, self.scene = cluster, Scene()
         self.start = self.end = 0.0
-        self._frame = frame
+        self.answers: list[str] = []
+        self._frame = 0
         self._times: dict[str, float] = {}
         self._roles: dict[str, tuple[str, int]] = {}
         #: By the identity of the envelope, because equal messages can wait together.
         self._waiting: dict[int, tuple[Envelope, Arrow]] = {}
-        self._earlier_messages_count = 0
         for name in cluster.servers:
             self._observe(name)
         self.end = 1.0
@@ -244,23 +280,40 @@ class _Timeline:
     def is_unused(self) -> bool:
         return not self.scene.messages and len(self.scene.changes) == len(self.cluster.servers)
 
-    def begin_step(self, frame: int) -> None:
+    def play(self, stage: Stage, line: str, frame: int) -> list[str]:
+        """Play a step for the frame with this number, and return what has happened."""
+        start, messages_count, partitions = self.start, len(self.scene.messages), list(self.cluster.partitions)
         self._frame, self.start = frame, self.end
-        self._earlier_messages_count = len(self.scene.messages)
-
-    def end_step(self) -> None:
-        """Note the messages that have left the wire without arriving, and find the end of the step."""
+        try:
+            told = stage.play(line)
+        except WrongStep:
+            self.start = start
+            raise
         for name in self.cluster.servers:
             self._observe(name)
         self.end = max(self.start, *self._times.values()) + _EVENT_TIME
+        self._note_losses(partitions)
+        self.forget_invisible_messages(messages_count)
+        for above, below in pairwise(self.cluster.servers):
+            if _are_separated(self.cluster.partitions, above, below):
+                self.scene.barriers.append(Barrier(above, self.start, self.end, frame))
+        self.answers += [printable(each.strip()) for each in told if _ANSWER.match(each)]
+        return told
+
+    def forget_invisible_messages(self, kept_count: int) -> None:
+        """Forget the messages that have left the diagram, except for the first ones."""
+        messages, earliest = self.scene.messages, self.end - _VISIBLE_TIME
+        messages[kept_count:] = [arrow for arrow in messages[kept_count:] if arrow.fate == "waiting" or arrow.end_time > earliest]
+
+    def _note_losses(self, partitions: list[frozenset[str]]) -> None:
+        """Note the messages that have left the wire without arriving."""
         for key in self._waiting.keys() - set(map(id, self.cluster.wire)):
             _, arrow = self._waiting.pop(key)
             arrow.fate, arrow.end_frame = "lost", self._frame
             arrow.end_time = max(arrow.sent_time + 1, self.start + _EVENT_TIME)
             self.end = max(self.end, arrow.end_time + _EVENT_TIME)
-        first, earliest = self._earlier_messages_count, self.end - _VISIBLE_TIME
-        messages = self.scene.messages
-        messages[first:] = [arrow for arrow in messages[first:] if arrow.fate == "waiting" or arrow.end_time > earliest]
+            if _are_separated(partitions, arrow.sender, arrow.to):
+                arrow.barrier = _first_barrier(partitions, list(self.cluster.servers), arrow)
 
     def _time_of(self, name: str) -> float:
         return max(self._times.get(name, 0), self.start + _EVENT_TIME)
@@ -286,13 +339,25 @@ class _Timeline:
                 self.scene.messages.append(arrow)
 
 
+def _are_separated(partitions: list[frozenset[str]], one: str, other: str) -> bool:
+    return any((one in group) != (other in group) for group in partitions)
+
+
+def _first_barrier(partitions: list[frozenset[str]], names: list[str], arrow: Arrow) -> str:
+    """Return the node above the first partition that an arrow meets."""
+    first, last = names.index(arrow.sender), names.index(arrow.to)
+    neighbours = pairwise(names[min(first, last) : max(first, last) + 1])
+    barriers = [above for above, below in neighbours if _are_separated(partitions, above, below)]
+    return barriers[0] if first < last else barriers[-1]
+
+
 def _role_of(server: Server) -> tuple[str, int]:
     if server.node is None:
         return "down", server.disk.hard_state.term
     return server.node.role.value, server.node.current_term
 
 
-def _state_of(server: Server, side: int, first_index: int) -> NodeState:
+def _state_of(server: Server, first_index: int) -> NodeState:
     node = server.node
     log = node.state.log if node else server.disk
     commit_index = node.commit_index if node else 0
@@ -305,7 +370,7 @@ def _state_of(server: Server, side: int, first_index: int) -> NodeState:
             word = printable(entry.command.decode()) if entry.kind is EntryKind.COMMAND else ""
             cells.append(Cell(index, entry.term, word, is_committed=index <= commit_index))
     vote = (node.state if node else server.disk).hard_state.voted_for
-    return NodeState(server.name, *_role_of(server), vote, side, cells)
+    return NodeState(server.name, *_role_of(server), vote, cells)
 
 
 def _label_of(message: Message) -> str:

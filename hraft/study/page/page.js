@@ -108,15 +108,12 @@ function drawLanes(diagram, frame, scene, layout) {
   }
 }
 
-function drawPartitions(diagram, frame, layout) {
-  for (let number = position; number >= 0; number--) {
-    const { scene, nodes, start, end } = play.frames[number];
-    if (scene !== frame.scene || end < layout.earliest) return;
-    nodes.forEach((node, row) => {
-      if (row === 0 || node.side === nodes[row - 1].side) return;
-      const right = layout.x(number === position ? end + 0.8 : end);
-      drawZigzag(diagram, Math.max(layout.left, layout.x(start)), right, layout.y(node.name) - layout.rowHeight / 2);
-    });
+function drawPartitions(diagram, frame, scene, layout) {
+  for (const barrier of scene.barriers) {
+    if (barrier.frame > position || barrier.end < layout.earliest) continue;
+    const left = Math.max(layout.left, layout.x(barrier.start) - 7);
+    const right = layout.x(barrier.end === frame.end ? frame.end + 0.8 : barrier.end);
+    drawZigzag(diagram, left, right, layout.y(barrier.above) + layout.rowHeight / 2);
   }
 }
 
@@ -133,6 +130,7 @@ function drawMessages(diagram, scene, layout) {
     const gap = fate === "delivered" ? 0 : Math.min(9, layout.rowHeight / 8);
     const from = [layout.x(message.sent_time), layout.y(message.sender) + (direction * layout.barHeight) / 2];
     const to = [layout.x(endTime), layout.y(message.to) - direction * (layout.barHeight / 2 + gap)];
+    if (hasEnded && message.barrier) to[1] = layout.y(message.barrier) + layout.rowHeight / 2;
     const isPast = hasEnded && message.end_frame < position;
     add(drawArrow(diagram, from, to, fate, isPast), "title", {}, `${message.sender}->${message.to} ${message.text}`);
     if (!isPast) labels.push({ message, from, to });
@@ -211,27 +209,33 @@ function drawPicture(frame) {
     const x = layout.x(frame.start);
     add(diagram, "rect", { class: "now", x, y: 0, width: layout.x(frame.end + 0.8) - x, height });
   }
-  drawPartitions(diagram, frame, layout);
+  drawPartitions(diagram, frame, scene, layout);
   drawLanes(diagram, frame, scene, layout);
   drawMessages(diagram, scene, layout);
   drawNodes(picture, frame, layout);
 }
 
 function drawWords(frame) {
-  byId("sentence").textContent = play.sentences[frame.sentence];
-  byId("step").textContent = frame.step ? `> ${frame.step}` : "";
-  byId("told").replaceChildren();
-  for (const line of frame.told) add(byId("told"), "p", {}, line);
-  byId("told").scrollTop = 0;
-  const clients = byId("clients");
-  clients.replaceChildren();
-  play.frames.slice(0, position + 1).forEach((earlier) => {
-    if (earlier.scene !== frame.scene) return;
-    for (const line of earlier.answers) add(clients, "p", { class: earlier === frame ? "new" : "" }, line);
-  });
-  if (!clients.childElementCount) add(clients, "p", {}, "Nothing yet.");
+  const sentence = byId("sentence"), told = byId("told"), clients = byId("clients");
+  sentence.textContent = play.sentences[frame.sentence];
+  sentence.className = "";
+  if (sentence.scrollHeight > sentence.clientHeight + 2) sentence.className = "long";
   byId("harm").hidden = !frame.harm;
-  byId("harm").textContent = frame.harm;
+  byId("harm").textContent = frame.harm && `Harm: ${frame.harm}`;
+  byId("step").textContent = frame.step && `> ${frame.step}`;
+  told.replaceChildren();
+  if (position === 0 && play.without) add(told, "p", { class: "new" }, `Without the rule ${play.without}, ${play.absence}.`);
+  if (position === 0) add(told, "p", {}, "The arrow keys go forward and back. The shaded strip is the present step.");
+  // Only a few lines are in view, so warnings come first.
+  const isWarning = (line) => line.startsWith("Warning: ");
+  for (const line of frame.told.filter(isWarning)) add(told, "p", { class: "new" }, line);
+  for (const line of frame.told) if (!isWarning(line)) add(told, "p", {}, line);
+  told.scrollTop = 0;
+  clients.replaceChildren();
+  const firstNew = frame.answers.length - frame.new_answers_count;
+  frame.answers.forEach((line, number) => add(clients, "p", { class: number >= firstNew ? "new" : "" }, line));
+  for (const line of frame.waiting) add(clients, "p", {}, line);
+  if (!clients.childElementCount) add(clients, "p", {}, "Nothing yet.");
   clients.scrollTop = clients.scrollHeight;
 }
 
