@@ -5,6 +5,7 @@ site_description: A replicated key-value store in Python, for configuration, loc
 use_directory_urls: false
 exclude_docs: |
   man/
+hooks: [docs/man/lesson_pages.py]
 strict: true
 validation:
   nav:

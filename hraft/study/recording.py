@@ -17,7 +17,6 @@ from hraft.errors import printable
 from hraft.raft.types import (
     AppendEntries,
     AppendEntriesResponse,
-    EntryKind,
     Envelope,
     InstallSnapshot,
     InstallSnapshotResponse,
@@ -28,7 +27,7 @@ from hraft.raft.types import (
     RequestVoteResponse,
 )
 from hraft.study.cluster import Cluster, Server
-from hraft.study.notation import text_of
+from hraft.study.notation import TEXTS, text_of
 from hraft.study.rules import RULES
 from hraft.study.stage import Stage, WrongStep
 
@@ -240,7 +239,7 @@ class _Recorder:
             waiting=[printable(line) for line in waiting[-_CLIENTS_COUNT:]],
             harm=printable(stage.harm or ""),
             first_index=first_index,
-            nodes=[_state_of(server, first_index) for server in servers],
+            nodes=[_state_of(server, first_index, timeline.commit_indexes.get(server.name, 0)) for server in servers],
         )
 
 
@@ -251,6 +250,8 @@ class _Timeline:
         self.cluster, self.scene = cluster, Scene()
         self.start = self.end = 0.0
         self.answers: list[str] = []
+        #: A node that is down keeps its last commit index here, so that the page shows what the node had committed.
+        self.commit_indexes: dict[str, int] = {}
         self._frame = 0
         self._times: dict[str, float] = {}
         self._roles: dict[str, tuple[str, int]] = {}
@@ -327,7 +328,10 @@ class _Timeline:
 
     def _observe(self, name: str) -> None:
         """Note the role of a node, and what it has sent since its previous event."""
-        role, time = _role_of(self.cluster.servers[name]), self._time_of(name)
+        server = self.cluster.servers[name]
+        role, time = _role_of(server), self._time_of(name)
+        if server.node is not None:
+            self.commit_indexes[name] = server.node.commit_index
         if role != self._roles.get(name):
             self._roles[name], self._times[name] = role, time
             self.scene.changes.append(Change(name, *role, time, self._frame))
@@ -357,17 +361,16 @@ def _role_of(server: Server) -> tuple[str, int]:
     return server.node.role.value, server.node.current_term
 
 
-def _state_of(server: Server, first_index: int) -> NodeState:
+def _state_of(server: Server, first_index: int, commit_index: int) -> NodeState:
     node = server.node
     log = node.state.log if node else server.disk
-    commit_index = node.commit_index if node else 0
     cells = []
     for index in range(first_index, log.last_index + 1):
         entry = log.entry_at(index) if index > log.base.index else None
         if entry is None:
             cells.append(Cell(index, 0, "", is_committed=True))
         else:
-            word = printable(entry.command.decode()) if entry.kind is EntryKind.COMMAND else ""
+            word = TEXTS.get(entry.kind) or printable(entry.command.decode())
             cells.append(Cell(index, entry.term, word, is_committed=index <= commit_index))
     vote = (node.state if node else server.disk).hard_state.voted_for
     return NodeState(server.name, *_role_of(server), vote, cells)

@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from hraft.study import LESSONS
+from hraft.study.rules import RULES
 from tests.support.paths import ROOT
 from tests.support.requirements import needs_library
 
@@ -40,7 +42,15 @@ def test_no_page_asks_another_server(site: Path) -> None:
     """The documentation works offline, and no other server can track its readers."""
     asked = [
         f"{page.name}: {found}"
-        for page in site.glob("*.html")
+        for page in site.rglob("*.html")
         for found in re.findall(r"<(?:script|link|img)[^>]+(?:src|href)=\"(?:https?:)?//[^\"]+", page.read_text("utf-8"))
     ]
     assert [] == asked
+
+
+def test_raft_md_links_each_lesson_with_and_without_its_rule(site: Path) -> None:
+    linked = set(re.findall(r'href="(lessons/[^"]+)"', (site / "raft.html").read_text("utf-8")))
+    unsafe = [*(f"{rule}-without-{rule}" for rule in RULES), "figure-8-without-own-term"]
+    assert {f"lessons/{name}.html" for name in (*LESSONS, *unsafe)} == linked
+    for link in linked:
+        assert ("-without-" in link) == bool(re.search(r'"harm":"\w', (site / link).read_text("utf-8"))), link

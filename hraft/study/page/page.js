@@ -5,7 +5,7 @@ const byId = (id) => document.getElementById(id);
 const play = JSON.parse(byId("play").textContent);
 
 // Lengths are pixels on a screen of 1280 by 720.
-const WIDTH = 1240, HEADING_HEIGHT = 26, CELL_WIDTH = 44, STATE_WIDTH = 190, LETTER_WIDTH = 9.5;
+const WIDTH = 1240, HEADING_HEIGHT = 26, CELL_WIDTH = 46, STATE_WIDTH = 190, LETTER_WIDTH = 9.5;
 // The width of one unit of time, in which a message can arrive.
 const WIDEST_UNIT = 84, NARROWEST_UNIT = 44;
 // Each term has a colour and a pattern, which repeat after eight terms.
@@ -91,7 +91,7 @@ function layoutOf(frame, scene, height) {
   };
 }
 
-function drawLanes(diagram, frame, scene, layout) {
+function drawLanes(diagram, captions, frame, scene, layout) {
   for (const { name } of frame.nodes) {
     add(diagram, "path", { class: "future", d: `M${layout.x(frame.end + 0.8)} ${layout.y(name)}H${layout.right}` });
     const changes = scene.changes.filter((change) => change.node === name && change.frame <= position);
@@ -103,7 +103,7 @@ function drawLanes(diagram, frame, scene, layout) {
       add(diagram, "rect", bar);
       const choices = role === "down" ? ["crashed", "down"] : [`${role} ${term}`, `${role.slice(0, 4)}. ${term}`, `${term}`];
       const words = choices.find((each) => each.length * LETTER_WIDTH + 6 < width);
-      if (words) write(diagram, x + 5, y, words, { down: "small down", leader: "small strong halo" }[role] ?? "small halo");
+      if (words) write(captions, x + 5, y, words, { down: "small down", leader: "small strong halo" }[role] ?? "small halo");
     });
   }
 }
@@ -131,7 +131,7 @@ function drawMessages(diagram, scene, layout) {
     const from = [layout.x(message.sent_time), layout.y(message.sender) + (direction * layout.barHeight) / 2];
     const to = [layout.x(endTime), layout.y(message.to) - direction * (layout.barHeight / 2 + gap)];
     if (hasEnded && message.barrier) to[1] = layout.y(message.barrier) + layout.rowHeight / 2;
-    const isPast = hasEnded && message.end_frame < position;
+    const isPast = (hasEnded ? message.end_frame : message.sent_frame) < position;
     add(drawArrow(diagram, from, to, fate, isPast), "title", {}, `${message.sender}->${message.to} ${message.text}`);
     if (!isPast) labels.push({ message, from, to });
   }
@@ -210,8 +210,9 @@ function drawPicture(frame) {
     add(diagram, "rect", { class: "now", x, y: 0, width: layout.x(frame.end + 0.8) - x, height });
   }
   drawPartitions(diagram, frame, scene, layout);
-  drawLanes(diagram, frame, scene, layout);
-  drawMessages(diagram, scene, layout);
+  const [bars, arrows, captions] = [1, 2, 3].map(() => add(diagram, "g", {}));
+  drawLanes(bars, captions, frame, scene, layout);
+  drawMessages(arrows, scene, layout);
   drawNodes(picture, frame, layout);
 }
 

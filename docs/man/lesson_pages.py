@@ -1,0 +1,49 @@
+"""A hook of MkDocs that adds the lessons of `hraft study` to the site, and links them from raft.md.
+
+The pages only exist in the site, so raft.md has a placeholder instead of links that would be dead in the repository.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from mkdocs.structure.files import File, Files
+
+from hraft.study import LESSONS, stories
+from hraft.study.page import page_of
+from hraft.study.recording import record
+from hraft.study.rules import RULES
+from hraft.study.stage import steps_in
+
+PLACEHOLDER = "<!-- The site links the pages of the lessons here. -->"
+RULE_OF_LESSON = {**{rule: rule for rule in RULES}, "figure-8": "own-term"}
+
+
+def _path_of(lesson: str, without: str | None = None) -> str:
+    if without:
+        return f"lessons/{lesson}-without-{without}.html"
+    return f"lessons/{lesson}.html"
+
+
+def on_files(files: Files, config: Any) -> Files:
+    """Add a page for each lesson, and another one without its rule."""
+    texts = stories()
+    for lesson, without in (*((lesson, None) for lesson in LESSONS), *RULE_OF_LESSON.items()):
+        page = page_of(record(lesson, steps_in(texts[lesson]), without))
+        files.append(File.generated(config, _path_of(lesson, without), content=page))
+    return files
+
+
+def on_page_markdown(markdown: str, **_: Any) -> str:
+    """Replace the placeholder by a table of the lessons."""
+    if PLACEHOLDER not in markdown:
+        return markdown
+    texts = stories()
+    rows = ["| play in the browser | what it shows | see the harm |", "| --- | --- | --- |"]
+    for lesson in LESSONS:
+        title = texts[lesson].splitlines()[0].removeprefix("# ")
+        harm = ""
+        if rule := RULE_OF_LESSON.get(lesson):
+            harm = f"[without {rule}]({_path_of(lesson, rule)})"
+        rows.append(f"| [{lesson}]({_path_of(lesson)}) | {title} | {harm} |")
+    return markdown.replace(PLACEHOLDER, "\n".join(rows))
