@@ -17,6 +17,8 @@ from hraft.errors import printable
 from hraft.kv.json_input import in_utf8
 from hraft.study import LESSONS, stories
 from hraft.study.notation import LEGEND, table_of
+from hraft.study.page import page_of
+from hraft.study.recording import Recording, record
 from hraft.study.rules import RULES
 from hraft.study.stage import Stage, WrongStep, steps_in
 
@@ -34,7 +36,8 @@ _TERM = re.compile(r"\bterm (\d{1,9})\b|(?<!Section )(?<![\w.])\d+\.(\d{1,9})\b(
     metavar="RULE",
     help=f"Play without one rule of Raft, until that does harm: {', '.join(RULES)}.",
 )
-def study(story: str | None, without: str | None) -> None:
+@click.option("--html", metavar="FILE", help="Write the play to FILE, as one page with a diagram that needs no network.")
+def study(story: str | None, without: str | None, html: str | None) -> None:
     """Step through Raft, on the code that also runs a cluster. This needs no node.
 
     Without STORY, list the lessons in the order of learning, and the other stories. STORY can also be a file with one step in
@@ -45,7 +48,11 @@ def study(story: str | None, without: str | None) -> None:
     if story is None:
         if without:
             raise click.UsageError(f"--without needs a story, as in `hraft study {without} --without {without}`")
+        if html is not None:
+            raise click.UsageError("--html needs a story, as in `hraft study election --html election.html`")
         _list(known)
+    elif html is not None:
+        _play_into_page(html, story, without)
     elif story == "-" and sys.stdin.isatty():
         _play(enumerate(_typed(), 1), without, is_terminal=True, is_typed=True)
     else:
@@ -59,6 +66,45 @@ def _list(known: dict[str, str]) -> None:
         if name == LESSONS[-1]:
             _say("More stories:")
     _say("Begin with `hraft study election`. `--help` tells how to take a rule out.")
+
+
+def _play_into_page(path: str, story: str, without: str | None) -> None:
+    """Write the page of a play. Only typed steps are also printed."""
+    title = "Your steps" if story == "-" else os.path.basename(click.format_filename(story))
+    if story == "-" and sys.stdin.isatty():
+        # A wrong path must be reported before the student has typed anything.
+        _write_page(path, record(title, [], without))
+        lines: list[tuple[int, str]] = []
+
+        def typed() -> Iterator[tuple[int, str]]:
+            for line in enumerate(_typed(), 1):
+                lines.append(line)
+                yield line
+
+        with suppress(click.exceptions.Exit, KeyboardInterrupt):
+            _play(typed(), without, is_terminal=True, is_typed=True)
+        recording = record(title, lines, without, is_typed=True)
+    else:
+        text = stories().get(story)
+        if text is None:
+            text = _read(story)
+            if os.path.exists(story) and os.path.exists(path) and os.path.samefile(story, path):
+                raise click.UsageError(f"the page would replace the steps in {path!r}; pass another file to --html")
+        try:
+            recording = record(title, steps_in(text), without)
+        except WrongStep as error:
+            raise click.UsageError(str(error)) from error
+    _write_page(path, recording)
+    _say(f"Wrote {click.format_filename(path)}. Open it in a browser, and use the arrow keys.")
+
+
+def _write_page(path: str, recording: Recording) -> None:
+    page = page_of(recording).encode()
+    try:
+        with open(path, "wb") as file:
+            file.write(page)
+    except OSError as error:
+        raise click.UsageError(f"cannot write {path!r}: {error.strerror}; pass another file to --html") from error
 
 
 def _say(text: str) -> None:

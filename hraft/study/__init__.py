@@ -4,6 +4,8 @@ clients    the writes that wait for an answer
 cluster    the nodes with their disks and messages, and the checks of Raft's guarantees
 harm       a cluster that lacks a rule, and what goes wrong in it
 notation   messages and logs as text
+page/      a recording as one HTML page
+recording  a play as frames, and the times of its messages
 rules      the five rules that a play can do without
 stage      the steps, such as `timeout n1`
 stories/   steps with comments. Indented lines are what happened, which the tests compare

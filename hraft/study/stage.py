@@ -80,7 +80,8 @@ class Stage:
         self.without = without
         self.told: list[str] = []
         self.entries_count = 4
-        self._played: list[str] = []
+        #: The steps that lead to the present state.
+        self.played: list[str] = []
         self._chance, self._is_time_passing = Random(1), False
         self.voters("n1", "n2", "n3")
 
@@ -108,12 +109,12 @@ class Stage:
         except HraftError as error:
             self.told.append(f"{type(error).__name__}: {error}")
         except InvariantBroken as error:
-            self._replay(self._played)
+            self._replay(self.played)
             if self.without:
                 raise WrongStep(f"without {self.without}, a node fails at this step: {error}; try another step") from error
             raise WrongStep(f"{error}; either no run of Raft leads to the logs of `voters`, or hraft has a defect") from error
         if verb not in ("undo", *_VIEWS):
-            self._played.append(" ".join([verb, *words]))
+            self.played.append(" ".join([verb, *words]))
             if self.harm:
                 self.told.append(f"Harm: {self.harm}")
         return self.told
@@ -232,11 +233,11 @@ class Stage:
 
     def undo(self, count: str = "1") -> None:
         """Take steps back."""
-        kept_count = len(self._played) - _number(count)
+        kept_count = len(self.played) - _number(count)
         if kept_count < 0:
-            raise WrongStep(f"cannot undo {count} of {len(self._played)} steps")
-        taken_back = self._played[kept_count:]
-        self._replay(self._played[:kept_count])
+            raise WrongStep(f"cannot undo {count} of {len(self.played)} steps")
+        taken_back = self.played[kept_count:]
+        self._replay(self.played[:kept_count])
         self.told.append(f"undone: {'; '.join(taken_back)}")
 
     def log(self) -> None:

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
+import sys
+
 import pytest
 from click.testing import CliRunner
 
@@ -9,6 +13,8 @@ from hraft.cli.main import main
 from hraft.study import LESSONS
 from hraft.study.rules import RULES
 from tests.support.browser import OUTPUT, chromium
+from tests.support.processes import PATIENCE_SECONDS
+from tests.support.requirements import needs_posix
 
 #: Goes through all frames, and returns the elements that leave the screen or cut their words off.
 CUT_OFF = """() => play.frames.flatMap((_, number) => {
@@ -92,3 +98,16 @@ def test_a_long_play_of_nine_nodes(opened):
     assert 9 == page.locator(".cell", has_text="entry 102 of term 2: w99").count()
     assert page.locator("#picture .message").count() < 400
     assert 720 == page.evaluate("document.documentElement.scrollHeight")
+
+
+@needs_posix
+def test_steps_typed_on_a_terminal_become_a_page(browser, tmp_path):
+    keyboard, terminal = os.openpty()
+    os.write(keyboard, b"campaign n1\nwrong\nsettle\nquit\n")
+    command = [sys.executable, "-m", "hraft", "study", "-", "--html", tmp_path / "page.html"]
+    subprocess.run(command, stdin=terminal, capture_output=True, check=True, timeout=PATIENCE_SECONDS)
+    os.close(terminal)
+    os.close(keyboard)
+    with browser.new_page() as page:
+        page.goto((tmp_path / "page.html").as_uri())
+        assert "0 / 2" == page.inner_text("#position")
