@@ -7,7 +7,7 @@ const play = JSON.parse(byId("play").textContent);
 // Lengths are pixels on a screen of 1280 by 720.
 const WIDTH = 1240, HEADING_HEIGHT = 26, CELL_WIDTH = 46, STATE_WIDTH = 190, LETTER_WIDTH = 9.5;
 // The width of one unit of time, in which a message can arrive.
-const WIDEST_UNIT = 84, NARROWEST_UNIT = 44;
+const WIDEST_UNIT = 150, USUAL_UNIT = 84, NARROWEST_UNIT = 44;
 // Each term has a colour and a pattern, which repeat after eight terms.
 const TERMS = [
   ["#e4e4e4", ""],
@@ -68,7 +68,7 @@ function drawLegend() {
   drawZigzag(legend, 400, 442, 13);
   write(legend, 450, 13, "partition", "small");
   write(legend, 550, 13, "Numbers in bars and logs are terms.", "small");
-  for (const [x, style, words] of [[940, "entry committed", "committed"], [1085, "entry", "not committed"]]) {
+  for (const [x, style, words] of [[880, "entry committed", "known as committed"], [1110, "entry", "not known"]]) {
     add(legend, "rect", { x, y: 3, width: 26, height: 20, class: style, fill: fillOf(1) });
     write(legend, x + 34, 13, words, "small");
   }
@@ -79,7 +79,9 @@ function layoutOf(frame, scene, height) {
   const left = 16 + 14 * Math.max(...frame.nodes.map((node) => node.name.length));
   const logsLeft = WIDTH - 4 - CELL_WIDTH * Math.max(4, scene.columns_count);
   const right = logsLeft - STATE_WIDTH - 14;
-  const unit = Math.max(NARROWEST_UNIT, Math.min(WIDEST_UNIT, (right - left) / (frame.end - frame.start + 2)));
+  const unitForPlay = Math.min(WIDEST_UNIT, (right - left) / (frame.end + 0.9));
+  const unitForStep = Math.min(USUAL_UNIT, (right - left) / (frame.end - frame.start + 2));
+  const unit = Math.max(NARROWEST_UNIT, unitForPlay, unitForStep);
   const earliest = Math.max(0, frame.end + 0.9 - (right - left) / unit);
   const rowHeight = (height - HEADING_HEIGHT) / frame.nodes.length;
   const rows = new Map(frame.nodes.map((node, row) => [node.name, HEADING_HEIGHT + (row + 0.5) * rowHeight]));
@@ -232,6 +234,7 @@ function drawWords(frame) {
   for (const line of frame.told.filter(isWarning)) add(told, "p", { class: "new" }, line);
   for (const line of frame.told) if (!isWarning(line)) add(told, "p", {}, line);
   told.scrollTop = 0;
+  byId("step").className = told.scrollHeight > told.clientHeight + 4 ? "more" : "";
   clients.replaceChildren();
   const firstNew = frame.answers.length - frame.new_answers_count;
   frame.answers.forEach((line, number) => add(clients, "p", { class: number >= firstNew ? "new" : "" }, line));
