@@ -226,7 +226,7 @@ def _play(lines: Iterable[tuple[int, str]], without: str | None, is_terminal: bo
             screen.say(f"line {number}: {error}")
         if stage.harm and not is_typed:
             return
-    if without and not stage.harm:
+    if without and not is_typed:
         screen.say(f"These steps did no harm without {without}. `hraft study {without} --without {without}` shows some that do.")
 
 

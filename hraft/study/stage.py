@@ -216,7 +216,7 @@ class Stage:
         self.tick(node)
 
     def tick(self, node: str, ticks: str = "1") -> None:
-        """Let time pass for one node. A heartbeat takes 3."""
+        """Let time pass for one node: 3 ticks per heartbeat."""
         for _ in range(_number(ticks)):
             self._around(node, lambda: self.cluster.tick(node))
 

@@ -8,14 +8,16 @@ from contextlib import suppress
 from pkgutil import resolve_name
 from random import Random
 
+import click
 import pytest
 from click.testing import CliRunner
 
 from hraft.cli.main import main
+from hraft.cli.study import _play
 from hraft.study import LESSONS, stories
 from hraft.study.notation import table_of
 from hraft.study.rules import RULES
-from hraft.study.stage import STEPS, Stage, WrongStep
+from hraft.study.stage import STEPS, Stage, WrongStep, steps_in
 from tests.support.paths import ROOT
 from tests.support.requirements import needs_posix
 
@@ -106,11 +108,13 @@ def test_a_restart_ends_the_stall_of_a_disk():
     [
         ("-", b"oops\ntimeout n1\nquit\n", "line 1: .*pre-candidate", "Error"),
         ("election", b"\nq\n", "> campaign n1", "> deliver"),
+        ("-", b"campaign n1\nquit\n", r"\x1b\[3\dmterm 2", "Error"),
         ("election", b"crash n1\nq\n", "takes no other steps", "> campaign n1"),
     ],
 )
-def test_a_terminal_waits_and_goes_on_after_a_wrong_step(story, typed, shown, absent):
+def test_a_terminal_waits_and_goes_on_after_a_wrong_step(monkeypatch, story, typed, shown, absent):
     keyboard, terminal = os.openpty()
+    monkeypatch.delenv("NO_COLOR", raising=False)
     printed = b""
     with subprocess.Popen([sys.executable, "-m", "hraft", "study", story], stdin=terminal, stdout=terminal) as process:
         os.close(terminal)
@@ -122,6 +126,51 @@ def test_a_terminal_waits_and_goes_on_after_a_wrong_step(story, typed, shown, ab
     assert process.returncode == 0
     assert re.search(shown, printed.decode(), re.DOTALL)
     assert absent not in printed.decode()
+
+
+def screens(monkeypatch, capsys, lines, without=None, is_typed=False):
+    """Return what a terminal of 80 by 24 shows between two prompts."""
+
+    def prompt(lines):
+        for line in lines:
+            click.echo("\f", nl=False)
+            yield line
+
+    monkeypatch.setenv("COLUMNS", "80")
+    monkeypatch.setenv("LINES", "24")
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    monkeypatch.setattr("builtins.input", lambda text: next(prompt([""])))
+    _play(prompt(lines) if is_typed else lines, without, is_terminal=True, is_typed=is_typed)
+    return [click.unstyle(page).splitlines() for page in capsys.readouterr().out.split("\f")]
+
+
+@pytest.mark.parametrize(("name", "without"), [*((name, None) for name in stories()), *zip(RULES, RULES, strict=True)])
+def test_a_story_fits_80_by_24(monkeypatch, capsys, name, without):
+    pages = screens(monkeypatch, capsys, steps_in(stories()[name]), without)
+    assert max(map(len, pages)) < 24
+    assert max(len(line) for page in pages for line in page) <= 80
+
+
+def test_the_beginning_the_help_and_a_long_log_fit_80_by_24(monkeypatch, capsys):
+    steps = ["help", "voters n1:" + ",".join(["1"] * 30)]
+    pages = screens(monkeypatch, capsys, enumerate(steps), "own-term", is_typed=True)
+    assert len(pages) == 3
+    assert all(verb in " ".join(pages[1]) for verb in STEPS)
+    assert max(map(len, pages)) < 23
+    assert max(len(line) for page in pages for line in page) <= 80
+
+
+def test_the_list_fits_80_by_24_and_begins_with_the_lessons():
+    lines = study().splitlines()
+    assert tuple(line.split()[0] for line in lines[: len(LESSONS)]) == LESSONS
+    assert len(lines) < 24
+    assert max(map(len, lines)) <= 80
+
+
+def test_a_play_without_a_rule_ends_at_the_harm_or_says_that_there_was_none():
+    assert study("up-to-date", "--without", "up-to-date").endswith("(State Machine Safety)\n")
+    assert "did no harm" in study("-", "--without", "one-vote", typed="campaign n1\nsettle\n")
+    assert "own-term" in study("election", "--without", "votes", code=2)
 
 
 def test_the_functions_for_the_rules_of_figure_2_exist():

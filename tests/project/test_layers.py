@@ -240,6 +240,12 @@ def test_the_simulator_knows_none_of_its_checks() -> None:
     assert set() == {name for name in imported if name.startswith("simulation.")} - alone
 
 
+def test_a_node_imports_nothing_from_study() -> None:
+    """`hraft study` can take rules out of Raft. Only its command imports that code, so no node can."""
+    importers = {name for name, path in _modules().items() if any(_is_below(each, ("hraft.study",)) for each in _imports(path))}
+    assert {name for name in importers if not _is_below(name, ("study",))} == {"cli.study"}
+
+
 def test_the_table_has_no_cycles() -> None:
     """Every layer may import only what stands above it in the table."""
     seen: list[str] = []

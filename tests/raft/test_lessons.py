@@ -1,0 +1,150 @@
+"""The lessons of `hraft study` with and without their rules, their exercises, and the steps for experiments."""
+
+from pathlib import Path
+
+import pytest
+
+from hraft.study import LESSONS, stories
+from hraft.study.notation import table_of
+from hraft.study.rules import RULES
+from hraft.study.stage import Stage, WrongStep, steps_in
+from tests.support.study_steps import play
+
+LOST_WRITE = "n1 told its client that x was written, and n3 has replaced that entry with 3.3:noop (State Machine Safety)"
+HARMS = [
+    ("one-vote", "one-vote", "n1 and n2 were both elected in term 2"),
+    ("saved-vote", "saved-vote", "n1 and n2 were both elected in term 2"),
+    ("up-to-date", "up-to-date", LOST_WRITE),
+    ("previous-entry", "previous-entry", "n1 told its client that x was written, but n2 has applied 3.3:noop in its place"),
+    ("own-term", "own-term", LOST_WRITE),
+    ("figure-8", "own-term", "n1 committed 2.2:noop, and n5 has replaced that entry"),
+]
+FIVE = "voters n1 n2 n3 n4 n5; "
+SOLUTIONS = {
+    "one-vote": FIVE + "campaign n1; campaign n2; deliver n3 n4; deliver n3->n1 n4->n1 n3->n2 n4->n2",
+    "saved-vote": FIVE + "campaign n1; campaign n2; deliver n1->n3 n1->n4 n2->n5; restart n3; deliver n2->n3; deliver n1 n2",
+    "up-to-date": "campaign n1; settle; propose n1 x; settle n3; campaign n3; settle n1",
+    "previous-entry": FIVE + "campaign n1; settle; partition n1 n2; propose n1 x; settle; campaign n3; settle; "
+    "campaign n4; deliver n3 n5; heal; settle n1; pass-time 1 n1",
+    "own-term": "entries-per-message 1; voters n1 n2 n3; campaign n1; settle; propose n1 x; drop; campaign n3; "
+    "deliver n3->n1 n3->n2 n2->n3; drop; campaign n1; deliver n1->n2 n2->n1 n1->n2 n2->n1 n1->n2 n2->n1; drop; "
+    "tick n3 3; deliver n3->n2 n2->n3; drop; campaign n3; settle n1",
+}
+
+
+def logs(stage):
+    return ["".join(str(entry.term) for entry in server.disk.entries) for server in stage.cluster.servers.values()]
+
+
+@pytest.mark.parametrize(("lesson", "rule", "harm"), HARMS)
+def test_a_lesson_does_harm_only_without_its_rule(lesson, rule, harm):
+    stage, told = play(stories()[lesson], rule)
+    assert stage.harm.startswith(harm)
+    assert told.endswith(f"Harm: {stage.harm}")
+    assert play(stories()[lesson])[0].harm is None
+
+
+@pytest.mark.parametrize("rule", RULES)
+def test_an_exercise_has_a_solution_that_the_rule_prevents(rule):
+    assert stories()[rule].splitlines()[-1].startswith("# Exercise: ")
+    assert play(SOLUTIONS[rule], rule)[0].harm
+    assert play(SOLUTIONS[rule])[0].harm is None
+
+
+@pytest.mark.parametrize("rule", RULES)
+def test_the_lack_of_a_rule_alone_is_no_harm(rule):
+    _, told = play(stories()["partition"] + stories()["election"], rule)
+    assert "Harm" not in told
+    assert "Warning" not in told
+
+
+@pytest.mark.parametrize("rule", RULES.values(), ids=RULES)
+def test_the_core_has_its_rule_back_after_each_step(rule):
+    original = getattr(rule.owner, rule.name)
+    for name in RULES:
+        play("campaign n1; settle", name)
+    assert getattr(rule.owner, rule.name) is original is not rule.replacement
+
+
+@pytest.mark.parametrize("lesson", LESSONS)
+def test_a_lesson_is_short_and_has_a_client(lesson):
+    steps = [line for _, line in steps_in(stories()[lesson]) if not line.startswith("#")]
+    assert len(steps) <= (40 if lesson == "figure-8" else 25)
+    assert " its client" in play(stories()[lesson])[1]
+
+
+def test_figure_8_has_the_pictures_of_the_paper():
+    """The paper's leaders write no noop, so its picture (d) lacks the entry of term 5."""
+    stage, pictures, comment = Stage(), [], ""
+    for _, line in steps_in(stories()["figure-8"]):
+        stage.play(line)
+        if comment.startswith("# Picture"):
+            pictures.append(" ".join(logs(stage)))
+        comment = line
+    assert pictures == ["12 12 1 1 1", "12 12 1 1 13", "124 12 12 1 13", "124 135 135 135 135", "124 124 124 1 13"]
+
+
+def test_a_leader_that_a_follower_rejects_for_its_committed_entries_is_harm():
+    stage, _ = play("campaign n1; settle; propose n1 x; settle n3; pass-time 1 n3; campaign n3; settle n1", "up-to-date")
+    assert stage.harm.startswith("n1 told its client that x was written, but the leader n3 lacks that entry")
+
+
+def test_after_the_harm_undo_lets_the_play_go_on():
+    stage, _ = play(stories()["one-vote"], "one-vote")
+    with pytest.raises(WrongStep, match="undo"):
+        stage.play("settle")
+    stage.play("undo")
+    assert stage.harm is None
+    assert stage.play("deliver n3->n2")[-1].startswith("Harm: ")
+
+
+def test_undo_restores_nodes_messages_clients_and_chance():
+    start, rest = "campaign n1; settle; propose n1 x; ", "settle; crash n1; pass-time 40; log"
+    undone, told = play(start + "partition n1; pass-time 30; log; crash n1; undo; undo 2; " + rest)
+    straight, expected = play(start + rest)
+    assert table_of(undone.cluster) == table_of(straight.cluster)
+    assert told.endswith(expected.rpartition("3.2:x commit 2\n")[2])
+
+
+@pytest.mark.parametrize("step", ["undo", "partition", "partition n1 n2 n3", "deliver n1->", "drop n1->n9", "help x", "heal n1"])
+def test_a_wrong_step_is_refused(step):
+    with pytest.raises(WrongStep):
+        Stage().play(step)
+
+
+def test_a_step_for_a_link_leaves_the_other_messages():
+    stage, _ = play("campaign n1; campaign n2; drop n1->n3; deliver n2 -> n3")
+    assert [(each.sender, each.to) for each in stage.cluster.wire] == [("n1", "n2"), ("n2", "n1"), ("n3", "n2")]
+
+
+def test_a_partition_has_two_working_sides_until_it_heals():
+    stage, told = play(FIVE + "campaign n1; settle; partition n1 n2; propose n1 x; deliver; pass-time 5")
+    assert logs(stage) == ["122", "122", "12", "12", "12"]
+    assert "tells its client" not in told
+    stage.play("heal")
+    assert "  n1 tells its client: x is written" in stage.play("pass-time 3")
+
+
+def test_a_campaign_does_not_wait_until_the_voters_miss_their_leader():
+    assert "n2 leader term 3" in play("campaign n1; settle; crash n1; campaign n2; settle")[1]
+
+
+def test_the_first_election_of_a_new_cluster_is_not_split():
+    assert "leader term 2" in play("pass-time 12")[1]
+
+
+def test_a_timeout_sends_one_round_of_requests():
+    assert len(play("timeout n1; drop; timeout n1")[0].cluster.wire) == 2
+
+
+def test_all_voters_begin_in_the_highest_term():
+    stage, _ = play("voters n1:1,6 n2:1,3 n3")
+    assert {server.up.current_term for server in stage.cluster.servers.values()} == {6}
+
+
+@pytest.mark.parametrize(
+    ("name", "outcome"), [("election", "n3 follower of n1 term 2 log [1 2] commit 2"), ("figure-8", "n5 leader term 5")]
+)
+def test_the_stories_of_0_5_that_were_rewritten_still_play(name, outcome):
+    _, told = play((Path(__file__).parent / "steps_of_0_5" / f"{name}.txt").read_text("utf-8"))
+    assert outcome in told
