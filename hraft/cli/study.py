@@ -152,7 +152,7 @@ def _goes_on() -> bool:
 
 
 def _paint(text: str, term: int) -> str:
-    if os.environ.get("NO_COLOR"):
+    if os.environ.get("NO_COLOR") or os.environ.get("TERM") == "dumb":
         return text
     return click.style(text, fg=_COLOURS[term % len(_COLOURS)])
 

@@ -32,7 +32,7 @@ class UnsafeCluster(Cluster):
         if is_rejected and sender.node is not None and (entry := self._first_missing(sender)):
             self._note(
                 f"{self._promise(entry)}, but the leader {sender.name} lacks that entry, "
-                f"and {envelope.to} cannot follow it (Leader Completeness)"
+                f"which {envelope.to} knows to be committed (Leader Completeness)"
             )
 
     def _check_event(self, server: Server, before: Facts) -> None:
@@ -75,8 +75,11 @@ class UnsafeCluster(Cluster):
         if entry == first:
             return
         if entry.id in self.clients.confirmed and first.id not in self.clients.confirmed:
-            other = f"{self._committers[entry.index]} has applied {text_of_entry(first)} in its place"
+            other = f"the committed entry {entry.index} is {text_of_entry(first)}"
             self._note(f"{self._promise(entry)}, but {other} (State Machine Safety)")
+        elif entry.term < first.term:
+            other = f"{server.name} has applied {text_of_entry(entry)} at that index"
+            self._note(f"{self._promise(first)}, but {other} (State Machine Safety)")
         else:
             other = f"{server.name} has replaced that entry with {text_of_entry(entry)}"
             self._note(f"{self._promise(first)}, and {other} (State Machine Safety)")

@@ -24,6 +24,7 @@ LEGEND = (
     "3.2:x is entry 3 of term 2, with the command x. Entry 1 lists the members.\n"
     "Below a message that arrives, indented, is what its receiver does.\n"
     "The table has each entry's term below its index, or s if it is in a snapshot.\n"
+    "commit: the last entry that this node knows to be committed.\n"
     "inbox: the messages that wait for a node. A tick is the unit of time.\n"
     "match: how far a follower's log equals the leader's. next: its next entry.\n"
     "probe: the leader does not yet know where the two logs agree.\n"

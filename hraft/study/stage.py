@@ -92,7 +92,10 @@ class Stage:
 
     def play(self, line: str) -> list[str]:
         """Play one step, and return what has happened. Raises WrongStep."""
-        if not (words := re.sub(r"\s*->\s*", "->", re.split(r"(?:^|\s)#", line)[0]).split()):
+        step = re.split(r"(?:^|\s)#", line)[0].strip()
+        if step.lower().startswith(("deliver", "drop")):
+            step = re.sub(r"\s*->\s*", "->", step)
+        if not (words := step.split()):
             return []
         verb, self.told = _verb(words.pop(0)), []
         try:
@@ -201,6 +204,8 @@ class Stage:
 
     def heal(self) -> None:
         """End all partitions. What they held up is lost."""
+        if not self.cluster.partitions:
+            self.told.append("there is no partition")
         self.cluster.wire = [envelope for envelope in self.cluster.wire if not self.cluster.is_separated(envelope)]
         self.cluster.partitions.clear()
 
@@ -235,7 +240,7 @@ class Stage:
         """Take steps back."""
         kept_count = len(self.played) - _number(count)
         if kept_count < 0:
-            raise WrongStep(f"cannot undo {count} of {len(self.played)} steps")
+            raise WrongStep(f"cannot undo {count} of {len(self.played)} steps" if self.played else "there is nothing to undo")
         taken_back = self.played[kept_count:]
         self._replay(self.played[:kept_count])
         self.told.append(f"undone: {'; '.join(taken_back)}")

@@ -15,7 +15,7 @@ HARMS = [
     ("one-vote", "one-vote", "n1 and n2 were both elected in term 2"),
     ("saved-vote", "saved-vote", "n1 and n2 were both elected in term 2"),
     ("up-to-date", "up-to-date", LOST_WRITE),
-    ("previous-entry", "previous-entry", "n1 told its client that x was written, but n2 has applied 3.3:noop in its place"),
+    ("previous-entry", "previous-entry", "n1 told its client that x was written, but the committed entry 3 is 3.3:noop"),
     ("own-term", "own-term", LOST_WRITE),
     ("figure-8", "own-term", "n1 committed 2.2:noop, and n5 has replaced that entry"),
 ]
@@ -148,3 +148,18 @@ def test_all_voters_begin_in_the_highest_term():
 def test_the_stories_of_0_5_that_were_rewritten_still_play(name, outcome):
     _, told = play((Path(__file__).parent / "steps_of_0_5" / f"{name}.txt").read_text("utf-8"))
     assert outcome in told
+
+
+def test_a_node_that_keeps_an_old_entry_has_replaced_nothing():
+    steps = """voters n1 n2 n3 n4 n5; campaign n1; settle; partition n1 n2; propose n1 x; settle; campaign n3; settle;
+        campaign n4; deliver n4->n3 n4->n5; heal; deliver n3 -> n4 n5->n4; drop n4->n1; settle; pass-time 3"""
+    stage = Stage(without="previous-entry")
+    told = [line for step in steps.split(";") if not stage.harm for line in stage.play(step)]
+    assert "Harm: n3 committed 3.3:noop, but n2 has applied 3.2:x at that index (State Machine Safety)" in told
+
+
+def test_a_command_may_look_like_a_link():
+    stage = Stage()
+    for step in ("campaign n1", "settle", "propose n1 ->x"):
+        told = stage.play(step)
+    assert any("->x" in line for line in told)
