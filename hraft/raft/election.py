@@ -80,7 +80,7 @@ def campaign(state: RaftState) -> None:
     _count(state, state.campaign)
 
 
-def _start_election(state: RaftState, is_transfer: bool) -> None:
+def start_election(state: RaftState, is_transfer: bool) -> None:
     """Raise the term and vote for ourselves; the vote counts, and the requests leave, when it is on disk (E1, E3)."""
     state.reset_election_timer()
     state.role = Role.CANDIDATE
@@ -118,7 +118,7 @@ def persisted_last(state: RaftState) -> EntryId:
 def _count(state: RaftState, campaign: Campaign) -> None:
     result = quorum.vote_result(state.configuration.voters, campaign.votes)
     if result is VoteResult.WON and state.role is Role.PRE_CANDIDATE:
-        _start_election(state, is_transfer=False)
+        start_election(state, is_transfer=False)
     elif result is VoteResult.WON:
         leader.become_leader(state)
     elif result is VoteResult.LOST and state.role is Role.CANDIDATE:
@@ -188,4 +188,4 @@ def on_timeout_now(state: RaftState, leader: str, request: TimeoutNow) -> None:
     if leader != state.leader_id:
         raise BadMessage(f"{leader} does not lead term {state.term}, so it cannot transfer leadership")
     if may_campaign(state) and state.persistence.is_idle(state.hard_state) and not state.is_behind:
-        _start_election(state, is_transfer=True)
+        start_election(state, is_transfer=True)

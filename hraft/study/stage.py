@@ -153,7 +153,7 @@ class Stage:
         if not (election.may_campaign(state) and state.persistence.is_idle(state.hard_state)):
             raise WrongStep(f"{node} cannot campaign: it is no voter, or waits for its disk")
         # As after a transfer, there is no pre-vote, and voters answer although they have just heard from a leader.
-        self._ask(node, lambda: election._start_election(state, is_transfer=True))
+        self._ask(node, lambda: election.start_election(state, is_transfer=True))
 
     def deliver(self, *to: str) -> None:
         """Deliver what waits: all, for n2, or on n1->n2."""
