@@ -477,6 +477,12 @@ class _Call:
         if self._scope.is_background and not is_sent and (is_reached or probes.has_heard(url, sent_at)):
             ways.repeat()  # Its open connections work. Elsewhere, all calls would need new ones.
             return Verdict.RETRY
+        if is_sent and is_reached and self._request.is_renewal and not self._silences and not self._has_reached_other(url):
+            # Only the connection was lost. The other nodes have not answered their probes, and would use up the lease's time.
+            self._silences.append((url, sent_at, self._driver.seconds()))
+            self._refusals.clear()
+            ways.repeat()
+            return Verdict.UNKNOWN
         # A node that has responded to a probe of this call is more likely waiting for another one.
         ways.failed(is_unreachable=not is_sent, is_silent=error.has_timed_out and not probes.has_reached(url, self._started_at))
         if is_sent and not is_reached:
@@ -490,6 +496,10 @@ class _Call:
         if not error.has_timed_out:
             self._refusals[url] = str(error)
         return Verdict.RETRY
+
+    def _has_reached_other(self, url: str) -> bool:
+        others = (other for other in self._caller.endpoints.in_order() if other != url)
+        return any(self._caller.probes.has_reached(other, self._started_at) for other in others)
 
     def _judge(self, ways: Round, response: Response) -> Verdict:
         """Return what a response means for the call. REDIRECT means that the round goes on with the leader."""

@@ -174,6 +174,25 @@ def test_a_node_that_has_refused_a_probe_is_probed_again_when_it_is_back(scene):
     assert leases[0].remaining_seconds > 20
 
 
+def test_a_renewal_whose_connection_is_lost_stays_with_the_only_node_that_responds(scene):
+    async def noting(method, url, *rest):
+        if "keepalive" in url:
+            renewals.append(url)
+        return await send(method, url, *rest)
+
+    scene.run(_keep_lease(scene.client, leases := [], ttl_seconds=9))
+    scene.fleet.routes.work_seconds = lambda node: 0 if node is scene.node else 100
+    scene.begin_with(scene.node)
+    scene.run(scene.client.get("a"))
+    renewals, send, scene.driver.send = [], scene.driver.send, noting
+    for connection in scene.fleet.servers.connections:
+        connection.is_forgotten = True
+    scene.fleet.world.run(10)
+    assert len(renewals) > 1
+    assert [] == [url for url in renewals if scene.node.http_address not in url]
+    assert leases[0].is_held
+
+
 async def _keep_lease(client, leases, ttl_seconds=15):
     leases.append((await client.lease(ttl_seconds)).start_keepalive())
 
