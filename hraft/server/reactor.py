@@ -60,7 +60,7 @@ def dispatch_events_directly(reactor: Any) -> None:
             yield
 
     def iterate(timeout_seconds: float | None) -> None:
-        events, seconds = poll(timeout_seconds, min(len(selectables), _EVENTS_COUNT) or 1), reactor.seconds
+        events, seconds = poll(timeout_seconds, _EVENTS_COUNT), reactor.seconds
         until_seconds = seconds() + CONNECTIONS_TURN_SECONDS
         postponed: dict[LongWork, dict[int, Any]] = {}
         for descriptor, event in events:
