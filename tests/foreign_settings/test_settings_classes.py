@@ -94,6 +94,7 @@ def judge_of(name):
     return Judge(model, smallest_document(model, NEEDED.get(name, {})))
 
 
+@pytest.mark.timeout(900)  # The largest class takes most of a minute on an idle machine.
 def test_each_field_follows_its_key_or_the_key_is_named(name):
     judge = judge_of(name)
     judge.set_each_field()
