@@ -477,18 +477,18 @@ class _Call:
         if self._scope.is_background and not is_sent and (is_reached or probes.has_heard(url, sent_at)):
             ways.repeat()  # Its open connections work. Elsewhere, all calls would need new ones.
             return Verdict.RETRY
-        if is_sent and is_reached and self._request.is_renewal and not self._silences and not self._has_reached_other(url):
+        stays = is_sent and is_reached and self._request.is_renewal and not self._silences and not self._has_reached_other(url)
+        if stays:
             # Only the connection was lost. The other nodes have not answered their probes, and would use up the lease's time.
-            self._silences.append((url, sent_at, self._driver.seconds()))
-            self._refusals.clear()
             ways.repeat()
-            return Verdict.UNKNOWN
-        # A node that has responded to a probe of this call is more likely waiting for another one.
-        ways.failed(is_unreachable=not is_sent, is_silent=error.has_timed_out and not probes.has_reached(url, self._started_at))
+        else:
+            # A node that has responded to a probe of this call is more likely waiting for another one.
+            is_silent = error.has_timed_out and not probes.has_reached(url, self._started_at)
+            ways.failed(is_unreachable=not is_sent, is_silent=is_silent)
         if is_sent and not is_reached:
             # What has ended this connection without notice, such as a balancer or a new network, has ended the others, too.
             self._driver.close_idle_connections(url)
-        if error.has_timed_out:
+        if error.has_timed_out or stays:
             self._silences.append((url, sent_at, self._driver.seconds()))
         if is_sent:
             self._refusals.clear()
