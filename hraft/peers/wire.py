@@ -5,16 +5,13 @@ A struct is encoded by the names and types of its fields, so there is no second 
 
 from __future__ import annotations
 
-import operator
 from collections.abc import Callable, Iterator
-from functools import lru_cache, partial
 from struct import Struct
 from typing import Any, Generic, TypeVar, get_args
 from zlib import crc32
 
 import msgspec
 from msgspec import NODEFAULT
-from msgspec.structs import astuple
 
 from hraft.errors import BadMessage, FormatUnknown
 from hraft.limits import ENTRY_BYTES
@@ -42,25 +39,6 @@ _VALUE_BYTES = 65535
 _pack_length = Struct("!H").pack
 
 
-#: A parser remembers the layouts of so many boxes, up to this size.
-_LAYOUTS_COUNT, _LAYOUT_BYTES = 64, 4096
-
-
-class _Layout:
-    """The keys of a box and the lengths of its values. Most boxes have the layout of an earlier one, and need no loop."""
-
-    def __init__(self, box: dict[bytes, bytes]) -> None:
-        self._keys = tuple(box)
-        self._frame = (*(_pack_length(len(key)) + key + _pack_length(len(value)) for key, value in box.items()), b"\0\0")
-        lengths = zip(map(len, self._frame), (*map(len, box.values()), 0), strict=True)
-        self._unpack = Struct("".join(f"{before}s{value}s" for before, value in lengths)).unpack
-
-    def box(self, data: bytes) -> dict[bytes, bytes] | None:
-        """Return the box if data of the same size has this layout."""
-        parts = self._unpack(data)
-        return dict(zip(self._keys, parts[1::2], strict=False)) if parts[::2] == self._frame else None
-
-
 class BoxParser:
     """Splits a byte stream into AMP boxes. It buffers at most one box of `size_limit_bytes` and 64 KiB of the next one."""
 
@@ -70,8 +48,6 @@ class BoxParser:
         self._key: bytes | None = None
         self._box: dict[bytes, bytes] = {}
         self._box_bytes = 0
-        #: By the size of a box that has arrived alone. None after the first one, because that size may never come again.
-        self._layouts: dict[int, _Layout | None] = {}
 
     @property
     def is_within_box(self) -> bool:
@@ -80,10 +56,6 @@ class BoxParser:
 
     def feed(self, data: bytes) -> Iterator[dict[bytes, bytes]]:
         """Yield all boxes that are complete. Raises BadMessage if the stream is invalid; do not call it again after that."""
-        is_at_start = not (self._box_bytes or self._rest)
-        if is_at_start and (layout := self._layouts.get(len(data))) and (known := layout.box(data)) is not None:
-            yield known
-            return
         buffer = self._rest + data if self._rest else data
         key, box = self._key, self._box
         at, last = 0, len(buffer) - 2
@@ -107,16 +79,9 @@ class BoxParser:
             elif part:
                 key = part
             else:
-                if is_at_start and self._box_bytes == len(data) <= _LAYOUT_BYTES:
-                    self._remember(len(data), box)
                 yield box
                 box, self._box_bytes = {}, 0
         self._rest, self._key, self._box = buffer[at:], key, box
-
-    def _remember(self, size_bytes: int, box: dict[bytes, bytes]) -> None:
-        if len(self._layouts) > _LAYOUTS_COUNT:
-            self._layouts.clear()
-        self._layouts[size_bytes] = _Layout(box) if size_bytes in self._layouts else None
 
 
 def serialized(box: dict[bytes, bytes]) -> bytes:
@@ -132,15 +97,12 @@ def serialized(box: dict[bytes, bytes]) -> bytes:
 
 
 _COUNT_MAX = 2**63 - 1
-#: Terms and indexes repeat from one message to the next, so the last ones are not converted again.
-_RECENT_COUNT = 16
 
 
 def _encode_count(count: int) -> bytes:
     return b"%d" % count
 
 
-@lru_cache(_RECENT_COUNT)
 def _decode_count(data: bytes) -> int:
     """Return a number from 0 to 2**63 - 1. Raises BadMessage."""
     # Check the text before calling int(), which accepts signs, spaces and underscores and is slow for very long numbers.
@@ -153,7 +115,6 @@ def _encode_flag(flag: bool) -> bytes:
     return b"True" if flag else b"False"
 
 
-@lru_cache(2)
 def _decode_flag(data: bytes) -> bool:
     if data not in (b"True", b"False"):
         raise BadMessage(f"expected True or False, got {data[:40]!r}")
@@ -193,8 +154,6 @@ _ADDED_FIELDS = {"is_behind"}
 
 
 _T = TypeVar("_T", bound=msgspec.Struct)
-#: `operator.call` is new in Python 3.11.
-_call: Callable[[Any, Any], Any] = getattr(operator, "call", lambda function, argument: function(argument))
 
 
 class BoxCodec(Generic[_T]):
@@ -203,26 +162,28 @@ class BoxCodec(Generic[_T]):
     def __init__(self, subject: type[_T]) -> None:
         self.subject = subject
         self._fields = []
-        self._serializers: list[Callable[[Any], bytes]] = []
         for field in msgspec.structs.fields(subject):
             is_optional = type(None) in get_args(field.type)
             encode, decode = _FIELD_TYPES[get_args(field.type)[0] if is_optional else field.type]
             default = field.default if is_optional or field.name in _ADDED_FIELDS else NODEFAULT
             self._fields.append((field.name, field.name.encode(), encode, decode, default))
-            serialize = partial(_serialized_field, field.name.encode(), encode, default is None)
-            self._serializers.append(lru_cache(_RECENT_COUNT)(serialize) if field.type in (int, bool) else serialize)
-        self._command = serialized({b"_command": subject.__name__.encode()})[:-2]
 
     def encode(self, value: _T) -> dict[bytes, bytes]:
         """Return the content of the box. Raises BadMessage if a text cannot be encoded as UTF-8."""
         box: dict[bytes, bytes] = {}
         for name, key, encode, _, default in self._fields:
-            box.update(_encoded_field(key, encode, default is None, getattr(value, name)))
+            field = getattr(value, name)
+            if field is None and default is None:
+                continue
+            try:
+                data = encode(field)
+            except UnicodeEncodeError as error:
+                raise BadMessage(f"{value!r:.200} cannot be sent: {error}") from error
+            if len(data) <= _VALUE_BYTES:
+                box[key] = data
+            else:
+                box.update(_split(key, data))
         return box
-
-    def serialize_message(self, value: _T) -> bytes:
-        """Return the box whose command is the name of the struct. Raises like `encode`."""
-        return b"".join((self._command, *map(_call, self._serializers, astuple(value)), b"\0\0"))
 
     def decode(self, box: dict[bytes, bytes]) -> _T:
         """Return the struct. Unknown keys are ignored, because later versions may send them. Raises BadMessage."""
@@ -241,23 +202,6 @@ class BoxCodec(Generic[_T]):
             except (BadMessage, FormatUnknown, UnicodeDecodeError) as error:
                 raise BadMessage(f"the argument {name!r} is wrong: {error}") from error
         return self.subject(*values)
-
-
-def _encoded_field(key: bytes, encode: Callable[[Any], bytes], is_optional: bool, field: object) -> dict[bytes, bytes]:
-    if field is None and is_optional:
-        return {}
-    try:
-        data = encode(field)
-    except UnicodeEncodeError as error:
-        raise BadMessage(f"the {key.decode()} {field!r:.200} cannot be sent: {error}") from error
-    return {key: data} if len(data) <= _VALUE_BYTES else _split(key, data)
-
-
-def _serialized_field(key: bytes, encode: Callable[[Any], bytes], is_optional: bool, field: object) -> bytes:
-    parts = _encoded_field(key, encode, is_optional, field)
-    if len(parts) == 1:
-        return b"%b%b%b%b" % (_pack_length(len(key)), key, _pack_length(len(parts[key])), parts[key])
-    return serialized(parts)[:-2]
 
 
 def _split(key: bytes, data: bytes) -> dict[bytes, bytes]:
@@ -300,7 +244,8 @@ MESSAGE_CODECS: dict[bytes, BoxCodec[Any]] = {message.__name__.encode(): BoxCode
 def encode_message(message: object) -> bytes:
     """Serialize a Raft message or a snapshot chunk. Raises BadMessage if it is too large or a text is not valid Unicode."""
     name = type(message).__name__
-    data = MESSAGE_CODECS[name.encode()].serialize_message(message)
+    command = name.encode()
+    data = serialized({b"_command": command, **MESSAGE_CODECS[command].encode(message)})
     if len(data) > PEER_FRAME_BYTES:
         raise BadMessage(f"{name} takes {len(data)} bytes, and no peer takes more than {PEER_FRAME_BYTES}")
     return data
