@@ -108,7 +108,7 @@ class Printing:
                 line += _cut(last, max(room - _width(line), _LEAST_CHARACTERS_COUNT)) if is_last_cut else last
                 line = line.rstrip()
                 style = {"bold": True} if number == 0 else {"fg": colour_of(row)}
-                self._out.write(f"{click.style(line, **style) if _has_colours(self._out) else line}\n")
+                self._out.write(f"{click.style(line, **style) if has_colours(self._out) else line}\n")
             self._out.flush()
 
 
@@ -129,7 +129,7 @@ def complain(text: str) -> None:
     """Write a line to stderr, and ignore errors: the exit code still reports the problem."""
     text = printable(text)
     try:
-        click.echo(click.style(text, fg="red") if _has_colours(sys.stderr) else text, err=True)
+        click.echo(click.style(text, fg="red") if has_colours(sys.stderr) else text, err=True)
     except OSError:
         discard(sys.stderr)
 
@@ -142,7 +142,7 @@ def discard(stream: IO[str]) -> None:
         os.close(null)
 
 
-def _has_colours(stream: IO[str]) -> bool:
+def has_colours(stream: IO[str]) -> bool:
     """Return whether the stream is a terminal with colours that the user wants (https://no-color.org)."""
     return stream.isatty() and not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
 

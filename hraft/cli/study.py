@@ -13,6 +13,7 @@ from importlib import import_module
 
 import click
 
+from hraft.cli.printing import has_colours
 from hraft.errors import printable
 from hraft.kv.json_input import in_utf8
 from hraft.study import LESSONS, stories
@@ -152,9 +153,7 @@ def _goes_on() -> bool:
 
 
 def _paint(text: str, term: int) -> str:
-    if os.environ.get("NO_COLOR") or os.environ.get("TERM") == "dumb":
-        return text
-    return click.style(text, fg=_COLOURS[term % len(_COLOURS)])
+    return click.style(text, fg=_COLOURS[term % len(_COLOURS)]) if has_colours(sys.stdout) else text
 
 
 class _Screen:
