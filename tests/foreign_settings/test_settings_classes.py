@@ -12,6 +12,7 @@ import pytest
 
 from tests.foreign_settings.documents import FILE, FOLDER, smallest_document
 from tests.foreign_settings.judge import Judge
+from tests.support.failures import FAILURES_FILE
 
 #: Each class, with the number of its fields that the judge can set in the version of packages.txt.
 CLASSES = {
@@ -66,7 +67,9 @@ def trespasses(tmp_path_factory):
         is_write = event == "os.mkdir" or (event == "open" and arguments[2] & (os.O_WRONLY | os.O_RDWR))
         if not is_watching or not (is_write or event in _CONTACTS) or isinstance(arguments[0], int):
             return
-        if is_write and (arguments[0] == os.devnull or Path(os.fsdecode(arguments[0])).resolve().is_relative_to(home)):
+        if is_write and arguments[0] in (os.devnull, FAILURES_FILE):
+            return
+        if is_write and Path(os.fsdecode(arguments[0])).resolve().is_relative_to(home):
             return
         found.append((event, arguments))
         raise PermissionError(f"the test does not allow {event}")
