@@ -55,7 +55,7 @@ class Conversion:
         self.wrong = [*(Mismatch((key,), _IS_NEEDED) for key in self.document.needed), *self.wrong]
         if self.document.extras:
             self._take_if_better(Conversion(model, knowledge, values, self.document.extras, verdicts))
-        if self.wrong and (more := self._verdicts(verdicts)):
+        if self.wrong and (more := self._try_offers_alone(verdicts)):
             self._take(Conversion(model, knowledge, values, (), {**verdicts, **more}))
 
     def _convert(self) -> list[Mismatch]:
@@ -138,8 +138,8 @@ class Conversion:
                 self.instance, self.wrong = result
                 return
 
-    def _verdicts(self, earlier: Collection[str]) -> dict[str, str]:
-        """Try each offer alone. Return those that must be text or be left out, and blame those that have a wrong value.
+    def _try_offers_alone(self, earlier: Collection[str]) -> dict[str, str]:
+        """Return the verdicts on offers that must be text or be left out, and blame those that have a wrong value.
 
         A constructor or a validator may fail at any name that it does not know, and unknown keys must not stop a program.
         But an offer that fails differently under an unknown name is read, and without it a setting would lose its value.
