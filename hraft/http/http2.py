@@ -600,8 +600,9 @@ class Http2Connection(protocol.Protocol):
             h2.send_headers(number, stream.response_headers)
             stream.response_headers = ()
             self._has_sent = True
+        frame_bytes = min(h2.max_outbound_frame_size, PORTION_BYTES)  # grpcio allows frames of up to 16 MiB.
         while stream.unsent and sent_bytes < PORTION_BYTES:
-            size_bytes = min(len(stream.unsent), h2.local_flow_control_window(number), h2.max_outbound_frame_size)
+            size_bytes = min(len(stream.unsent), h2.local_flow_control_window(number), frame_bytes)
             if size_bytes <= 0:
                 self._blocked[stream] = None
                 return sent_bytes

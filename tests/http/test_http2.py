@@ -466,6 +466,16 @@ class LimitTests(Http2TestCase):
         self.h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 10**8})
         self.h2.increment_flow_control_window(10**8)
 
+    def test_responses_take_turns_although_the_client_allows_large_frames(self) -> None:
+        """grpcio allows up to 16 MiB. Such a frame would be copied in one turn, and would delay the other streams."""
+        self.h2.update_settings({SettingCodes.MAX_FRAME_SIZE: 2**24 - 1})
+        self.talk()
+        self.open_the_windows()
+        self.client.transport.is_slow_to_send = True
+        self.respond(2, 1_000_000)
+        sizes = [len(event.data) for event in self.read_slowly() if isinstance(event, DataReceived)]
+        self.assertEqual((2_000_000, http2.PORTION_BYTES), (sum(sizes), max(sizes)))
+
     def test_responses_that_wait_for_their_turn_are_not_reset(self) -> None:
         """The client reads steadily, but one round of all streams takes longer than the timeout."""
         self.open_the_windows()

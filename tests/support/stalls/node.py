@@ -191,7 +191,7 @@ def _has_response(socket: Socket) -> bool:
 
 
 class Grpc:
-    """A connection of gRPC with the largest windows. It only counts the messages that it receives."""
+    """A connection of gRPC with the largest windows and frames. It only counts the messages that it receives."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -202,7 +202,7 @@ class Grpc:
         self._prefixes: dict[int, bytes] = {}
         self._lacking: Counter[int] = Counter()
         frames = (
-            SettingsFrame(settings={SettingsFrame.INITIAL_WINDOW_SIZE: _WINDOW_BYTES}),
+            SettingsFrame(settings={SettingsFrame.INITIAL_WINDOW_SIZE: _WINDOW_BYTES, SettingsFrame.MAX_FRAME_SIZE: 2**24 - 1}),
             SettingsFrame(flags=["ACK"]),
             WindowUpdateFrame(0, _WINDOW_BYTES - 65535),
         )
