@@ -40,8 +40,9 @@ _LOG_WRITE_BYTES = 32 * 1024
 
 #: FD_SETSIZE: the number of files that select(2) supports.
 _SELECT_FILES_COUNT = 1024
-#: Threshold of the garbage collector for young objects. Python's default of 700 is less than the number of clients.
-_YOUNG_OBJECTS_COUNT = 10_000
+#: Thresholds of the garbage collector. Python's default of 700 young objects is less than the number of clients. A collection of
+#: the middle generation visits ten times as many objects, and must fit into a turn. A full one comes after a million objects.
+_GC_THRESHOLDS = (4_000, 10, 25)
 #: Options of glibc's mallopt(3). Larger blocks than _OWN_PAGES_BYTES get their own pages, which return to the system when freed.
 #: Up to _FREE_BYTES may stay free at the end of the heap.
 _TRIM_THRESHOLD, _MMAP_THRESHOLD, _ARENA_MAX = -1, -3, -8
@@ -89,7 +90,7 @@ def settle_memory() -> None:
     """
     # Without a collection before it: that would cost a twentieth of a start, and finds a few dozen objects.
     gc.freeze()
-    gc.set_threshold(_YOUNG_OBJECTS_COUNT, *gc.get_threshold()[1:])
+    gc.set_threshold(*_GC_THRESHOLDS)
 
 
 def return_memory() -> None:

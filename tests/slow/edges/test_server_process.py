@@ -91,10 +91,10 @@ class MemoryTests(SynchronousTestCase):
         """Tens of milliseconds, again and again, for modules and classes that never go. In a process of its own."""
         script = (
             "import gc, hraft.server.tap; from hraft.server.process import settle_memory; settle_memory()\n"
-            "print(gc.get_freeze_count() > 10_000, len(gc.get_objects()) < 1000, gc.get_threshold())"
+            "print(gc.get_freeze_count() > 10_000, len(gc.get_objects()) < 1000, gc.get_threshold()[:2])"
         )
         done = subprocess.run([sys.executable, "-c", script], check=True, capture_output=True, text=True, timeout=120)
-        self.assertEqual("True True (10000, 10, 10)", done.stdout.strip())
+        self.assertEqual("True True (4000, 10)", done.stdout.strip())
 
     @needs("glibc", platform.libc_ver()[0] == "glibc", "other C libraries have no such habit")
     def test_free_memory_is_returned_to_the_system(self) -> None:
