@@ -477,7 +477,8 @@ class _Call:
         if self._scope.is_background and not is_sent and (is_reached or probes.has_heard(url, sent_at)):
             ways.repeat()  # Its open connections work. Elsewhere, all calls would need new ones.
             return Verdict.RETRY
-        stays = is_sent and is_reached and self._request.is_renewal and not self._silences and not self._has_reached_other(url)
+        is_first_loss = is_sent and self._request.is_renewal and not self._silences
+        stays = is_first_loss and probes.can_serve(url, sent_at) and not self._has_reached_other(url)
         if stays:
             # Only the connection was lost. The other nodes have not answered their probes, and would use up the lease's time.
             ways.repeat()

@@ -84,6 +84,10 @@ class Probes:
         probe = self._latest.get(url)
         return probe is not None and probe.began_at >= since and probe.wins_at < inf
 
+    def can_serve(self, url: str, since: float) -> bool:
+        """Like `has_reached`, but the response must also say that the node has a quorum."""
+        return self.has_reached(url, since) and self._latest[url].served_seconds < inf
+
     def probe(self, url: str, since: float, known: list[_Probe], is_fresh: bool, lost_until: float = -inf) -> _Probe:
         """Return a probe that is recent or began after `since`, and is not among the known ones. Raises NoThread.
 

@@ -1,7 +1,7 @@
 """A slow node keeps the attempts, connections and watches of a client, and a silent one loses them. Times are simulated."""
 
 import asyncio
-from contextlib import closing
+from contextlib import closing, suppress
 
 import pytest
 
@@ -190,6 +190,23 @@ def test_a_renewal_whose_connection_is_lost_stays_with_the_only_node_that_respon
     scene.fleet.world.run(10)
     assert len(renewals) > 1
     assert [] == [url for url in renewals if scene.node.http_address not in url]
+    assert leases[0].is_held
+
+
+def test_a_renewal_leaves_a_node_that_responds_but_is_cut_off_from_the_others(scene):
+    async def read_stale():
+        while True:
+            with suppress(Unavailable):
+                await scene.client.get("a", level="stale")
+            await asyncio.sleep(0.2)
+
+    world = scene.fleet.world
+    scene.run(_keep_lease(scene.client, leases := [], ttl_seconds=3))
+    scene.begin_with(scene.node)
+    scene.driver.loop.spawn(read_stale())
+    world.run(0.8)
+    world.network.isolate(scene.node.node_id, [node.node_id for node in world.up()])
+    world.run(5)
     assert leases[0].is_held
 
 
