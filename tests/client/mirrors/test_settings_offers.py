@@ -95,6 +95,38 @@ def test_an_old_name_of_a_string_keeps_its_text(renamed, text):
     assert text == read(renamed, {"release": text})[0].version
 
 
+class Login(BaseModel):
+    user: str = ""
+    token: str | None = "default"
+    retries: Any = 0
+
+
+class Logins(BaseModel):
+    """Each key of a login has an old name, and so has the table."""
+
+    logins: dict[str, Login] = {}
+
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def rename(cls, data):
+        return {"logins": data.get("accounts", {})}
+
+
+def test_one_old_name_that_needs_text_leaves_the_others_their_types():
+    first, second = {"user": "5", "token": None, "retries": 3}, {"user": "true", "token": "7", "retries": False}
+    keys = {"a/user": "5", "a/token": "null", "a/retries": "3", "b/user": "true", "b/token": "7", "b/retries": "false"}
+    keys |= {f"a/unknown{number}": "1" for number in range(100)}
+    value, _ = read(Logins, {f"accounts/{name}": text for name, text in keys.items()})
+    assert Logins(accounts={"a": first, "b": second}) == value
+
+
+def test_null_under_the_old_name_of_a_string_fails_the_check(renamed):
+    findings = SettingsReader(renamed, "web/").check({"release": b"null"}, non_strings=["release"])
+    if renamed.model_config["extra"] != "allow":
+        assert [("web/release",)] == [error.keys for error in findings.errors]
+    assert findings.errors or "web/release" in findings.doubts
+
+
 def test_extra_values_stay_text_beside_a_validator(renamed):
     value, _ = read(renamed, {"size": "5", "tls/verify": "true"})
     assert Db() == value.db

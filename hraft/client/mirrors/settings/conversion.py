@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import chain
 from typing import Any
 
 from hraft.client.mirrors.settings.documents import AS_TEXT, Document, Knowledge, Values
@@ -136,7 +137,27 @@ class Conversion:
                 offer.put(is_typed)
             if not is_typed and not (result := attempt(self._model, self.document.content))[1]:
                 self.instance, self.wrong = result
+                self._restore_types([leaf for offer in offers for leaf in offer.leaves() or [offer]])
                 return
+
+    def _restore_types(self, leaves: list[Offer]) -> None:
+        """Leave only those values as text that the model refuses otherwise. One string must not turn each None into "null"."""
+        nulls = [leaf for leaf in leaves if leaf.is_null]
+        pending = [groups for groups in (by_name(leaf for leaf in leaves if not leaf.is_null), by_name(nulls)) if groups]
+        for _ in range(_TRIALS_COUNT):
+            if not pending:
+                break
+            tried = pending.pop()
+            for leaf in chain(*tried):
+                leaf.put()
+            instance, wrong = attempt(self._model, self.document.content)
+            if not wrong:
+                self.instance = instance
+                continue
+            for leaf in chain(*tried):
+                leaf.put(is_typed=False)
+            if len(tried) > 1:
+                pending += tried[: len(tried) // 2], tried[len(tried) // 2 :]
 
     def _try_offers_alone(self, earlier: Collection[str]) -> dict[str, str]:
         """Return the verdicts on offers that must be text or be left out, and blame those that have a wrong value.

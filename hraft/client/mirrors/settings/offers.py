@@ -33,6 +33,10 @@ class Offer(NamedTuple):
     def keys(self) -> list[str]:
         return [self.key + rest for rest in self.values]
 
+    @property
+    def is_null(self) -> bool:
+        return _guessed(self.values.get("", b""), is_typed=True) is None
+
     def typed_keys(self) -> list[str]:
         """Return the keys whose values are in the document as something other than text."""
         found = {rest: value_at(self.table, (self.name, *rest.split("/")[1:])) for rest in self.values}

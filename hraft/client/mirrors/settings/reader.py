@@ -81,16 +81,17 @@ class SettingsReader(Generic[Model]):
         """Return all that is wrong with these keys. `strings` and `non_strings` say what they were in a file that has types."""
         conversion = Conversion(self.model, self._knowledge, values)
         document, wrong = conversion.document, conversion.wrong
-        became_text = sorted(document.only_text.intersection(non_strings))
+        read = conversion.read_among([*document.offers.values(), *document.offers_in_json], is_thorough=True)
+        leaves = [leaf for offer in read for leaf in offer.leaves()]
+        unread = {leaf.key for leaf in leaves}.difference(leaf.key for leaf in conversion.read_among(leaves, is_thorough=True))
+        offered_text = {key for offer in read for key in set(offer.keys).difference(offer.typed_keys())} - unread
+        became_text = sorted(document.only_text.union(offered_text).intersection(non_strings))
         wrong += [Mismatch((name,), _IS_NULL) for name in became_text if values[name] == b"null"]
         errors: dict[tuple[str, ...], InvalidSettings] = {}
         index = KeyIndex(values)
         for mismatch in wrong:
             error = self._error(conversion, mismatch, index)
             errors.setdefault(error.keys, error)
-        read = conversion.read_among([*document.offers.values(), *document.offers_in_json], is_thorough=True)
-        leaves = [leaf for offer in read for leaf in offer.leaves()]
-        unread = {leaf.key for leaf in leaves}.difference(leaf.key for leaf in conversion.read_among(leaves, is_thorough=True))
         read += (offer for offer in document.offers.values() if pydantic_config(offer.model).get("extra") == "allow")
         ignored = self._unused(document, values).difference(*(offer.keys for offer in read)) | unread
         unknown = {name: _nearest(document, name, _SUGGESTION_RATIO) for name in ignored}
@@ -103,9 +104,7 @@ class SettingsReader(Generic[Model]):
         if conversion.wrong and any(map(may_rename, document.models.values())):
             unknown = {name: nearest for name, nearest in unknown.items() if nearest is not None}
         not_text = document.not_kept_as_text.union(*(offer.typed_keys() for offer in read))
-        as_text = {key for offer in read for key in offer.keys}.intersection(non_strings) - not_text
         doubts = {
-            **dict.fromkeys(as_text, "it is not a string in the file, but is read as text"),
             **{name: "it is not a string in the file, but is read as text" for name in became_text if values[name] != b"null"},
             **dict.fromkeys(document.undecided, "the model allows several ways to read it; store its table as JSON in one key"),
             **dict.fromkeys(not_text.intersection(strings), "it is a string in the file, but is not read as one"),
