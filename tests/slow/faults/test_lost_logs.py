@@ -101,7 +101,8 @@ def test_the_only_good_copy_is_kept_when_a_majority_has_gone_back_in_time(cluste
     before = contents(first)
     for number in range(120):
         assert 200 == third.set(f"more{number}", "1").status
-    assert before == contents(first)
+    late = {"log-end.json": b""}  # The node notes the end of its log in intervals, so the first note may come only now.
+    assert before | late == contents(first) | late
     first.terminate()
     check_refusal(first.start(), first.directory / "contradicted.json")
     assert 1 == command("log", "verify", first.directory).returncode
