@@ -32,7 +32,7 @@ from weakref import ref
 
 from hraft.client.drivers.descriptors import CheckedReader, adopt, check_all, is_own, is_readable
 from hraft.client.drivers.disk import RealDisk
-from hraft.client.drivers.forks import NETWORK_SECONDS, delaying_forks, prepare_for_threads
+from hraft.client.drivers.forks import NETWORK_SECONDS, delaying_exit, delaying_forks, prepare_for_threads, start_before_exit
 from hraft.client.drivers.interface import (
     CLOSED_BY_NODE,
     CONNECT_TIMEOUT,
@@ -131,15 +131,19 @@ def _start_thread(work: Callable[[], None], name: str | None) -> None:
 
     def start() -> None:
         try:
-            threading.Thread(target=work, name=name, daemon=True).start()
+            with delaying_exit():
+                threading.Thread(target=work, name=name, daemon=True).start()
         except RuntimeError:  # This thread is the last one that the process can have.
             work()
 
     if sys.is_finalizing():
         raise NoThread("the interpreter is ending")
     try:
-        # A greenlet goes on after a fork. `threading` has forgotten it then, and a Thread would end with a KeyError.
-        _thread.start_new_thread(work if name is None or _gevent("threading") else start, ())
+        if _gevent("threading"):
+            # A greenlet goes on after a fork. `threading` has forgotten it then, and a Thread would end with a KeyError.
+            _thread.start_new_thread(work, ())
+        else:
+            start_before_exit(work if name is None else start)
     except RuntimeError as error:
         reraise_unless(error, "new thread")
         raise NoThread(*error.args) from None

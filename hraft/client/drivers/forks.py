@@ -9,11 +9,12 @@ At its exit, Python ends the threads wherever they are. Compiled code, such as t
 
 from __future__ import annotations
 
+import _thread
 import atexit
 import os
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from functools import cache
 from importlib import import_module
@@ -26,6 +27,8 @@ _WORK_SECONDS = 10.0
 #: How long the exit waits for a callback of the program, which may never return.
 _CALLBACK_SECONDS = 2.0
 _LOOK_SECONDS = 0.001
+#: No thread has this identifier.
+_NO_THREAD = 0
 #: For the log, and what it imports when it first formats a traceback.
 _MODULES = ("logging", "ast", "tokenize", "unicodedata", *(("_suggestions",) if sys.version_info >= (3, 13) else ()))
 
@@ -64,6 +67,26 @@ def delaying_forks(longest_seconds: float = _WORK_SECONDS) -> Iterator[None]:
 def delaying_exit() -> AbstractContextManager[None]:
     """Let the exit wait for the end of the block, but no fork."""
     return delaying_forks(0.0)
+
+
+def start_before_exit(work: Callable[[], None]) -> None:
+    """Start a bare thread, and let the exit wait for its first instruction. Raises RuntimeError if there is no thread.
+
+    Before Python 3.11.6, a thread that begins to run after the exit reads freed memory (CPython's gh-108987).
+    """
+    piece = object()
+
+    def begin() -> None:
+        _work.pop(piece, None)
+        work()
+
+    with delaying_exit():
+        try:
+            _work[piece] = _NO_THREAD, monotonic(), 0.0
+            _thread.start_new_thread(begin, ())
+        except BaseException:
+            _work.pop(piece, None)
+            raise
 
 
 def _must_wait(thread: int, longest_seconds: float) -> bool:

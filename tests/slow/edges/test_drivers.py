@@ -40,7 +40,7 @@ from hraft.client.drivers.tls import TlsFiles
 from hraft.client.errors import Closed
 from hraft.testing import NodeProcess
 from tests.support.ports import free_ports
-from tests.support.requirements import needs
+from tests.support.requirements import needs, needs_linux
 
 Scenario: TypeAlias = Callable[[Client], Coroutine[Any, Any, None]]
 
@@ -485,6 +485,28 @@ def test_objects_that_were_created_before_a_fork(endpoint: str) -> None:
     command = [sys.executable, "-W", "ignore:This process:DeprecationWarning", "-c", PRELOADED, endpoint]  # As in `test_fork`.
     ended = subprocess.run(command, capture_output=True, text=True, check=False)
     assert (0, "") == (ended.returncode, ended.stderr), ended.stderr
+
+
+LATE_THREAD = """
+import os, time
+from hraft.client.drivers.blocking import _start_thread
+
+class Last:
+    def __del__(self, sleep=time.sleep):
+        sleep(0.02)  # Now the new thread gets the processor.
+
+last = Last()
+os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
+os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
+_start_thread(lambda: None, "late")
+"""
+
+
+@needs_linux
+def test_an_exit_directly_after_the_start_of_a_thread():
+    """Before Python 3.11.6, a thread that begins to run after the exit reads freed memory. The allocator makes that a crash."""
+    environment = {**os.environ, "PYTHONMALLOC": "debug", "MALLOC_PERTURB_": "165"}
+    assert [0] * 3 == [subprocess.run([sys.executable, "-c", LATE_THREAD], env=environment).returncode for _ in range(3)]
 
 
 def test_a_client_as_an_argument_of_another_process() -> None:
