@@ -49,14 +49,14 @@ class Row:
             if "log_failure" in event or event["log_level"] is LogLevel.critical:
                 errors.append(f"{formatEvent(event)} {event.get('log_failure')}")
 
-        globalLogPublisher.addObserver(observe)
-        try:
+        with (
+            # The work of observers that other tests have left would count, too.
+            patch.object(globalLogPublisher, "_observers", [observe]),
             # This limit within a limit shrinks like the input.
-            with patch.object(retries, "WAITING_REQUESTS_COUNT", math.ceil(retries.WAITING_REQUESTS_COUNT / slowdown)):
-                node = Node(slowdown, self.counts_copies, self.has_users)
-                self.act(node, size)
-        finally:
-            globalLogPublisher.removeObserver(observe)
+            patch.object(retries, "WAITING_REQUESTS_COUNT", math.ceil(retries.WAITING_REQUESTS_COUNT / slowdown)),
+        ):
+            node = Node(slowdown, self.counts_copies, self.has_users)
+            self.act(node, size)
         assert [] == errors
         assert node.work.steps_count > 0
         return node.work
