@@ -149,7 +149,11 @@ def test_the_library_still_calls_the_overridden_method(row, monkeypatch):
 #: Names of hraft that are not set by their own class.
 SET_FROM_OUTSIDE = {("hraft/old_names.py", "_old_names")}
 #: `os._exit` and `_thread` are documented and stable, despite their underscores.
-DOCUMENTED = {("hraft/operating_system/__init__.py", "_exit"), ("hraft/client/drivers/blocking.py", "_thread")}
+DOCUMENTED = {
+    ("hraft/operating_system/__init__.py", "_exit"),
+    ("hraft/client/drivers/blocking.py", "_thread"),
+    ("hraft/client/drivers/forks.py", "_thread"),
+}
 
 
 def is_private(name):
