@@ -210,10 +210,10 @@ class Caller:
 
         If the node refuses the credentials, and their file has new ones, the request is sent once more with these.
         The request fails if nothing arrives for `silence_seconds` while other nodes respond, or after `timeout_seconds` in
-        total. Raises NotSent, ResponseLost, BadResponse, and for a renewal in the background Overtaken.
+        total. Raises NotSent, ResponseLost, BadResponse, and for a request with a hedge Overtaken.
         """
         deadline, credentials, scope = self.driver.seconds() + timeout_seconds, self.credentials, scope or self.scope
-        send = self._exchange_with_hedge if request.is_renewal and scope.is_background else self._exchange
+        send = self._exchange_with_hedge if scope.is_background and (request.is_renewal or request.is_hedged) else self._exchange
         response = await send(url, request, credentials, min(silence_seconds, timeout_seconds), deadline, scope)
         if response.status > 400 and self.credentials is not None and _refuses_login(response):
             # Another call may have read the file already, so compare with what this one has sent.
@@ -295,7 +295,9 @@ class _Call:
     def __init__(self, caller: Caller, request: Request, deadline: float, scope: Scope) -> None:
         self._caller = caller
         self._driver = caller.driver
-        self._request = request
+        # In the background, an attempt stays open until the deadline of its scope. That leaves no time for a retry.
+        is_hedged = scope.is_background and scope.deadline < inf and request.method == "GET" and not request.is_streamed
+        self._request = replace(request, is_hedged=True) if is_hedged else request
         self._started_at = caller.driver.seconds()
         self._deadline = deadline
         self._scope = scope
@@ -477,7 +479,7 @@ class _Call:
         if self._scope.is_background and not is_sent and (is_reached or probes.has_heard(url, sent_at)):
             ways.repeat()  # Its open connections work. Elsewhere, all calls would need new ones.
             return Verdict.RETRY
-        is_first_loss = is_sent and self._request.is_renewal and not self._silences
+        is_first_loss = is_sent and (self._request.is_renewal or self._request.is_hedged) and not self._silences
         stays = is_first_loss and probes.can_serve(url, sent_at) and not self._has_reached_other(url)
         if stays:
             # Only the connection was lost. The other nodes have not answered their probes, and would use up the lease's time.

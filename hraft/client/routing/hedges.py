@@ -1,6 +1,7 @@
-"""A *hedge* is a copy of a late renewal, sent while the first attempt stays open. The first success counts.
+"""A *hedge* is a copy of a late request, sent while the first attempt stays open. The first success counts.
 
-Near the deadline of the attempt, there is no time to find out whether it is slow or lost, and a wrong guess can lose the lease.
+Near the deadline of the attempt, there is no time to find out whether it is slow or lost, and a wrong guess can lose a lease.
+So renewals in the background have hedges, and so has the read that checks the key of a lock between them.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from functools import partial
 from hraft.client.drivers.interface import Latch, NoResponse, NoThread
 from hraft.client.errors import ClientError
 from hraft.client.routing.scope import Scope
-from hraft.client.wire.messages import Response
+from hraft.client.wire.messages import Response, problem_document
 
 
 class Overtaken(NoResponse):
@@ -35,7 +36,7 @@ class Hedge:
         self._ended: Latch | None = None
         self._sent_at = 0.0
         self.has_failed = False
-        #: Only a success: after an error, the first attempt may still have one.
+        #: Only a success, or a read that has found no key: after an error, the first attempt may still have one.
         self.response: Response | None = None
 
     @property
@@ -60,7 +61,8 @@ class Hedge:
 
     async def _run(self, url: str, ended: Latch) -> None:
         with suppress(ClientError):
-            if (response := await self._send(url)).status == 200:
+            response = await self._send(url)
+            if response.status == 200 or problem_document(response).get("code") == "key_not_found":
                 self.response = response
         self.has_failed = self.response is None
         ended.set()

@@ -37,6 +37,8 @@ class Request(Struct, frozen=True):
     cluster: str | None = None
     #: Whether it only renews leases. Even a full node serves that.
     is_renewal: bool = False
+    #: Whether it is a read that gets a hedge, as a renewal in the background does.
+    is_hedged: bool = False
 
 
 class Response(Struct, frozen=True):

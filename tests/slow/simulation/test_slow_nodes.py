@@ -361,15 +361,19 @@ def test_a_renewal_leaves_a_node_that_falls_silent_after_a_last_response(scene):
     assert leases[0].is_held
 
 
+@pytest.mark.parametrize("call", ["renewal", "read of a key", "read of a deleted key"])
 @pytest.mark.parametrize("endpoints_count", [1, 3])
 @pytest.mark.parametrize("has_heard", [False, True])
 @pytest.mark.parametrize("lost_probe_share", [None, -0.1, 0.2])
-def test_a_renewal_that_is_lost_on_busy_nodes_is_repeated_in_time(scene, endpoints_count, has_heard, lost_probe_share):
+def test_a_call_for_a_lease_that_is_lost_on_busy_nodes_is_repeated_in_time(
+    scene, call, endpoints_count, has_heard, lost_probe_share
+):
     """The first quarter of its time loses all responses, also that to the probe of another call."""
 
-    async def renew(seconds):
+    async def make_call(seconds):
         client = SimulatedClient(scene.driver, scene.fleet.endpoints[:endpoints_count])
         lease, probes = await client.lease(60), client._caller.probes
+        await client.put("held", "yes")
         probes.overloaded_until, urls = float("inf"), probes.endpoints.in_order()
         probes.check_members = lambda url: None  # As behind a balancer.
         routes.fate = lambda connection, is_response: Fate.FORGET if is_response else Fate.ARRIVE
@@ -381,14 +385,19 @@ def test_a_renewal_that_is_lost_on_busy_nodes_is_repeated_in_time(scene, endpoin
         if has_heard:
             probes.heard_at[urls[0]] = scene.driver.seconds() + 0.01
         try:
-            await client._scoped(client._scope.child(is_background=True)).renew(lease.id, seconds)
+            if call == "renewal":
+                await client._scoped(client._scope.child(is_background=True)).renew(lease.id, seconds)
+            else:
+                background = client._scoped(client._scope.child(is_background=True, within_seconds=seconds))
+                pair = await background.get("held" if call == "read of a key" else "deleted")
+                assert (pair is not None) == (call == "read of a key")
         except Unavailable:
             failed.append(seconds)
 
     failed, routes, later = [], scene.fleet.routes, scene.driver.loop.call_later
     routes.work_seconds = lambda node: 0.8
     for tenths in range(40, 101, 5):
-        scene.run(renew(tenths / 10))
+        scene.run(make_call(tenths / 10))
     assert failed == []
 
 
