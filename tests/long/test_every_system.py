@@ -40,17 +40,24 @@ def hraft(*words, code=0):
     return python("-m", "hraft", *words, code=code)
 
 
+def kill(node):
+    """Wine's server can keep the ports of any program that is killed during `select`. Then the node moves to new ones."""
+    node.kill()
+    if "WINEPREFIX" in os.environ and node.is_listening():
+        node.http_port, node.raft_port = free_ports(2)
+
+
 def test_three_nodes_count_exactly_through_a_killed_leader_a_snapshot_and_a_restart(cluster):
     nodes = cluster.start(3, "--snapshot-entries", "20", "--election-timeout", "1500")
     with BlockingClient([node.http_address for node in nodes], deadline_seconds=120) as client, ThreadPoolExecutor(2) as pool:
         leader = cluster.leader()
         counts = [pool.submit(client.increment, "count") for _ in range(100)]
         counts[30].result()
-        leader.kill()
+        kill(leader)
         assert sorted(count.result() for count in counts) == list(range(1, 101))
         leader.start().wait_for_value("count", "100")
         for node in nodes:
-            node.kill()
+            kill(node)
         for node in nodes:
             node.start()
         assert client.increment("count") == 101
