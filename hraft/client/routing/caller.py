@@ -231,6 +231,8 @@ class Caller:
         async def send_copy(url: str) -> Response:
             # It may outlast the attempt, because to give it up would cost its connection.
             seconds = CLIENT_TIMEOUT_SECONDS
+            if request.is_hedged:  # A proxy at that address may change the path, and so the key.
+                return await self.key_paths.send(url, replace(request, is_hedged=False), seconds, seconds, scope)
             return await self._exchange(url, request, credentials, seconds, self.driver.seconds() + seconds, scope)
 
         hedge = Hedge(scope, send_copy)

@@ -439,6 +439,25 @@ def test_after_a_hedge_has_won_renewals_and_watches_leave_the_silent_node(scene,
     assert lists_one or scene.driver.watches[0].is_closed
 
 
+def test_the_hedge_of_a_read_does_not_get_another_key_from_a_proxy_that_tidies_paths(scene):
+    def send_through_proxies(method, url, *rest):
+        if not url.startswith(direct_url):
+            url = url.replace("/v1/kv//", "/v1/kv/")
+        return send(method, url, *rest)
+
+    async def read():
+        pairs.append(await scene.client._scoped(scene.client._scope.child(is_background=True, within_seconds=4.5)).get(key))
+
+    key, pairs, direct_url, send = "/büro/01", [], f"http://{scene.node.http_address}", scene.driver.send
+    scene.run(scene.client.put(key, "held"))
+    scene.driver.send = send_through_proxies
+    scene.client._caller.probes.overloaded_until = float("inf")
+    scene.fleet.routes.work_seconds = lambda node: 0.6 if scene.paths[-1] == PROBE_PATH else 0.1
+    scene.node.pause()
+    scene.run(read())
+    assert pairs[0].text == "held"
+
+
 @pytest.mark.parametrize("has_response", [False, True])
 def test_a_hedge_counts_if_the_first_attempt_fails_before_its_response(scene, has_response):
     async def fail_first(url, request, *rest):
