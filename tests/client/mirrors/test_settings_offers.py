@@ -120,6 +120,34 @@ def test_one_old_name_that_needs_text_leaves_the_others_their_types():
     assert Logins(accounts={"a": first, "b": second}) == value
 
 
+def test_each_entry_of_a_large_renamed_table_keeps_its_types():
+    accounts = {f"u{number}": {"user": str(number), "token": None, "retries": 3} for number in range(100)}
+    keys = {f"accounts/{name}/user": account["user"] for name, account in accounts.items()}
+    keys |= {f"accounts/{name}/{field}": text for name in accounts for field, text in (("token", "null"), ("retries", "3"))}
+    assert Logins(accounts=accounts) == read(Logins, dict(sorted(keys.items())))[0]
+
+
+def test_a_key_within_json_stays_beside_an_old_name_that_needs_text():
+    value, _ = read(Logins, {"accounts/a/user": "5", "accounts/a/retries": '{"get": 1}', "accounts/a/retries/put": "2"})
+    assert value.logins["a"].retries == {"get": 1, "put": 2}
+
+
+def test_null_stays_none_if_one_old_name_needs_text_and_another_its_number():
+    class Timed(BaseModel):
+        login: Login = Login()
+        seconds: float = 0
+
+        @pydantic.model_validator(mode="before")
+        @classmethod
+        def rename(cls, data):
+            return {"login": data.get("account", {}), "seconds": data.get("millis", 0) / 1000}
+
+    keys = {"account/user": "5", "account/token": "null", "millis": "3000"}
+    assert Timed(account={"user": "5", "token": None}, millis=3000) == read(Timed, keys)[0]
+    values = {key: text.encode() for key, text in keys.items()}
+    assert not SettingsReader(Timed, "web/").check(values, ["account/user"], ["account/token", "millis"]).errors
+
+
 def test_null_under_the_old_name_of_a_string_fails_the_check(renamed):
     findings = SettingsReader(renamed, "web/").check({"release": b"null"}, non_strings=["release"])
     if renamed.model_config["extra"] != "allow":

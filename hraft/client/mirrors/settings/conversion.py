@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import deque
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import chain
 from typing import Any
@@ -53,6 +54,8 @@ class Conversion:
             if not (again := self._next_tries(of_members) - second_tries):
                 break
             second_tries |= again
+        if verdicts and not self.wrong:
+            self._restore_types(offer for key, offer in self.document.offers.items() if key in verdicts)
         self.wrong = [*(Mismatch((key,), _IS_NEEDED) for key in self.document.needed), *self.wrong]
         if self.document.extras:
             self._take_if_better(Conversion(model, knowledge, values, self.document.extras, verdicts))
@@ -137,27 +140,27 @@ class Conversion:
                 offer.put(is_typed)
             if not is_typed and not (result := attempt(self._model, self.document.content))[1]:
                 self.instance, self.wrong = result
-                self._restore_types([leaf for offer in offers for leaf in offer.leaves() or [offer]])
+                self._restore_types(offers)
                 return
 
-    def _restore_types(self, leaves: list[Offer]) -> None:
+    def _restore_types(self, offers: Iterable[Offer]) -> None:
         """Leave only those values as text that the model refuses otherwise. One string must not turn each None into "null"."""
-        nulls = [leaf for leaf in leaves if leaf.is_null]
-        pending = [groups for groups in (by_name(leaf for leaf in leaves if not leaf.is_null), by_name(nulls)) if groups]
+        leaves = [leaf for offer in offers for leaf in offer.leaves() or [offer] if isinstance(leaf.table.get(leaf.name), str)]
+        nulls, others = [leaf for leaf in leaves if leaf.is_null], [leaf for leaf in leaves if not leaf.is_null]
+        pending = deque(part for part in (nulls, others) if part)
         for _ in range(_TRIALS_COUNT):
             if not pending:
                 break
-            tried = pending.pop()
-            for leaf in chain(*tried):
+            tried = pending.popleft()
+            for leaf in tried:
                 leaf.put()
             instance, wrong = attempt(self._model, self.document.content)
             if not wrong:
                 self.instance = instance
                 continue
-            for leaf in chain(*tried):
+            for leaf in tried:
                 leaf.put(is_typed=False)
-            if len(tried) > 1:
-                pending += tried[: len(tried) // 2], tried[len(tried) // 2 :]
+            pending += _halves(tried)
 
     def _try_offers_alone(self, earlier: Collection[str]) -> dict[str, str]:
         """Return the verdicts on offers that must be text or be left out, and blame those that have a wrong value.
@@ -228,6 +231,16 @@ class Conversion:
             else:
                 pending += tried[: len(tried) // 2], tried[len(tried) // 2 :]
         return [*read, *(offer for tried in pending for group in tried for offer in group)]
+
+
+def _halves(leaves: list[Offer]) -> list[list[Offer]]:
+    """Split by the last name first, because the entries of a table mostly have the same fields. One group has no halves."""
+    named: dict[str, list[Offer]] = {}
+    for leaf in leaves:
+        named.setdefault(leaf.name, []).append(leaf)
+    groups = list(named.values()) if len(named) > 1 else by_name(leaves)
+    middle = len(groups) // 2
+    return [list(chain(*half)) for half in (groups[:middle], groups[middle:])] if middle else []
 
 
 def _restore(offers: Iterable[Offer], parts: Iterable[object]) -> None:
