@@ -135,6 +135,7 @@ def _after_fork_in_parent() -> None:
 
 def _after_fork_in_child() -> None:
     _forking_threads.clear()
+    _exiting_threads.clear()
     _work.clear()
 
 

@@ -509,6 +509,35 @@ def test_an_exit_directly_after_the_start_of_a_thread():
     assert [0] * 3 == [subprocess.run([sys.executable, "-c", LATE_THREAD], env=environment).returncode for _ in range(3)]
 
 
+LATE_FORK = """
+import faulthandler, os, threading, time
+from hraft.client.drivers import forks
+from hraft.client.drivers.blocking import _start_thread
+
+def fork_during_the_exit():
+    with forks.delaying_exit():
+        has_begun.set()
+        while not forks._exiting_threads:
+            time.sleep(0.001)
+        if os.fork() == 0:
+            faulthandler.dump_traceback_later(20, exit=True)
+            _start_thread(lambda: None, "in the child")
+            os.write(1, b"started")
+            os._exit(0)
+
+has_begun = threading.Event()
+threading.Thread(target=fork_during_the_exit, daemon=True).start()
+has_begun.wait()
+"""
+
+
+@needs_linux
+def test_a_child_that_is_forked_during_the_exit_can_start_threads():
+    """Early releases of Python 3.12 refuse such a fork."""
+    ended = subprocess.run([sys.executable, "-c", LATE_FORK], capture_output=True, text=True)
+    assert ended.stdout == "started" or "can't fork at interpreter shutdown" in ended.stderr
+
+
 def test_a_client_as_an_argument_of_another_process() -> None:
     """`multiprocessing` pickles the arguments of a process that does not begin as a fork."""
     client = BlockingClient("localhost:1", deadline_seconds=7)
