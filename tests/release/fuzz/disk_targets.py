@@ -52,7 +52,9 @@ def _check_recovered(disk: SimulatedDisk, found: Recovered) -> None:
     again = storage.recover()
     same((found.hard_state, found.snapshot, found.base), (again.hard_state, again.snapshot, again.base), "what is found again")
     same(tuple(found.entries), tuple(again.entries), "the entries that are found again")
-    same((), again.notes, "notes of a second start")
+    # Damage that a snapshot covers is not repaired. Each start warns of it, until compaction removes its segment.
+    warnings = [note for note in found.notes if "; ignored, because" in note]
+    same([], [note for note in again.notes if note not in warnings], "notes of a second start")
     last_index = max(again.base.index + len(again.entries), again.snapshot.index if again.snapshot else 0)
     if last_index >= 2**63 - 1:
         return
