@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import re
+import signal
 import subprocess
 from collections.abc import Iterator
 from contextlib import suppress
@@ -51,7 +52,9 @@ class Strace:
         assert node.process is not None
         self._node = node
         self._pid = node.process.pid
-        self._command = ["strace", "-qq", "-f", "-p", str(self._pid), "-o", os.devnull, *injection.options()]
+        self._output = node.log_path.with_suffix(".strace")
+        self._is_survived = injection.fault == ENOSPC
+        self._command = ["strace", "-qq", "-f", "-p", str(self._pid), "-o", str(self._output), *injection.options()]
         self._process: subprocess.Popen[bytes] | None = None
 
     def __enter__(self) -> Strace:
@@ -61,8 +64,25 @@ class Strace:
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         assert self._process is not None
-        self._process.terminate()
-        self._process.wait()
+        # strace replaces a call by an invalid one, and then sets the error. If it detaches in between, the node gets ENOSYS.
+        pauses = self._is_survived and self._node.is_running()
+        try:
+            if pauses:
+                self._signal(signal.SIGSTOP)
+                wait_until(lambda: self._is_paused() or not self._node.is_running(), f"{self._node.name} is paused")
+        finally:
+            self._process.terminate()
+            self._process.wait()
+            if pauses:
+                self._signal(signal.SIGCONT)
+
+    def _signal(self, number: int) -> None:
+        with suppress(ProcessLookupError):
+            os.kill(self._pid, number)
+
+    def _is_paused(self) -> bool:
+        paused = re.findall(r"^(\d+) +--- stopped by SIGSTOP", self._output.read_text("utf-8", "replace"), re.MULTILINE)
+        return {path.name for path in Path(f"/proc/{self._pid}/task").glob("*")} <= set(paused)
 
     def _is_traced(self) -> bool:
         for path in Path(f"/proc/{self._pid}/task").glob("*/status"):
