@@ -82,6 +82,13 @@ groups:
         annotations:
           summary: "cluster {{ $labels.cluster }}: a node of another cluster responds at the address of a member"
           runbook: docs/errors.md#foreign_member
+      - alert: HraftSplitBrain
+        expr: max by (cluster) (hraft_alarm{kind="split_brain"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "cluster {{ $labels.cluster }}: another cluster responds at an address in --join"
+          runbook: docs/errors.md#split_brain
       - alert: HraftBackupFailed
         expr: hraft_alarm{kind="backup_failed"} > 0
         for: 5m

@@ -96,6 +96,7 @@ from hraft.node.health import (
     DISK_FULL,
     FOREIGN_MEMBER,
     QUOTA_EXCEEDED,
+    SPLIT_BRAIN,
     STATE_DIFFERS,
     USERS_MISSING,
     USERS_OUTDATED,
@@ -125,6 +126,7 @@ ALARM_TYPES: Final[dict[AlarmKind, AlarmType | None]] = {
     DATA_LOST: None,
     BACKUP_FAILED: None,
     FOREIGN_MEMBER: None,
+    SPLIT_BRAIN: None,
 }
 
 

@@ -34,6 +34,7 @@ AlarmKind: TypeAlias = Literal[
     "data_lost",
     "backup_failed",
     "foreign_member",
+    "split_brain",
 ]
 DISK_FULL: Final = "disk_full"
 QUOTA_EXCEEDED: Final = "quota_exceeded"
@@ -43,6 +44,7 @@ USERS_MISSING: Final = "users_missing"
 DATA_LOST: Final = "data_lost"
 BACKUP_FAILED: Final = "backup_failed"
 FOREIGN_MEMBER: Final = "foreign_member"
+SPLIT_BRAIN: Final = "split_brain"
 #: What the operator should do about each kind. Each has an anchor of its name in docs/errors.md.
 ADVICE: Final[dict[AlarmKind, str]] = {
     DISK_FULL: "free disk space on this node, or raise its limit of open files; writes are accepted again automatically",
@@ -61,6 +63,10 @@ ADVICE: Final[dict[AlarmKind, str]] = {
     FOREIGN_MEMBER: (
         "stop the node at that address, because clients may write to it; if the member has lost its data, run "
         "`hraft members replace`, and start it with --join and an empty data directory"
+    ),
+    SPLIT_BRAIN: (
+        "run `hraft doctor` to compare the clusters. If both are meant to run, correct the addresses in --join. Otherwise, stop "
+        "all nodes of one cluster, and keep their data directories"
     ),
 }
 

@@ -14,7 +14,7 @@ import msgspec
 
 from hraft.member_names import name_of
 from hraft.node.environment import Environment
-from hraft.node.health import ADVICE, DATA_LOST, DISK_FULL, FOREIGN_MEMBER, USERS_MISSING, Alarm, Alarms
+from hraft.node.health import ADVICE, DATA_LOST, DISK_FULL, FOREIGN_MEMBER, SPLIT_BRAIN, USERS_MISSING, Alarm, Alarms
 from hraft.peers.interface import ClusterView, ShareView
 from hraft.raft.node import RaftNode
 from hraft.raft.types import Configuration, NodeStatus, Role
@@ -30,7 +30,7 @@ DATA_LOST_SECONDS = 5.0
 #: Length of the reason that is part of this report.
 VIEW_REASON_CHARACTERS = 300
 #: The other kinds concern the whole cluster, and each member raises them itself. So do alarms about differing hashes.
-_REPORTED_KINDS: Final = tuple(kind for kind in ADVICE if kind not in (USERS_MISSING, FOREIGN_MEMBER))
+_REPORTED_KINDS: Final = tuple(kind for kind in ADVICE if kind not in (USERS_MISSING, FOREIGN_MEMBER, SPLIT_BRAIN))
 
 
 class MemberStatus(msgspec.Struct, frozen=True):

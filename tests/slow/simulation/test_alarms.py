@@ -25,7 +25,7 @@ from hraft.etcd.service import ALARM_TYPES, CALLS, EtcdService
 from hraft.etcd.users import USER_CALLS
 from hraft.http.messages import Request
 from hraft.http.site import HttpSite
-from hraft.node.health import ADVICE, DISK_FULL, FOREIGN_MEMBER, STATE_DIFFERS, USERS_MISSING, Alarm, AlarmKind
+from hraft.node.health import ADVICE, DISK_FULL, FOREIGN_MEMBER, SPLIT_BRAIN, STATE_DIFFERS, USERS_MISSING, Alarm, AlarmKind
 from hraft.peers.interface import ForwardReadIndex
 from hraft.server.lease_expiry import LeaseClock
 from hraft.web.api import problem_of
@@ -142,7 +142,7 @@ def test_every_request_under_every_alarm(kind, asked, alarmed):
     assert dict.fromkeys(UNHEALTHY.get(kind, ()) if asked == alarmed else of_the_leader, 503) == changed
 
 
-@pytest.mark.parametrize("kind", sorted(set(KINDS) - {STATE_DIFFERS, USERS_MISSING, FOREIGN_MEMBER}))
+@pytest.mark.parametrize("kind", sorted(set(KINDS) - {STATE_DIFFERS, USERS_MISSING, FOREIGN_MEMBER, SPLIT_BRAIN}))
 def test_other_members_list_an_alarm(kind):
     """The dashboard of any node shows it, for as long as it lasts. Each member raises the other kinds itself."""
     cluster = Cluster().bootstrap(3)
