@@ -65,7 +65,8 @@ class LockQueues:
         self._searching = LongWork(clock, LOCKS_TURN_SECONDS)
         #: Ends many calls.
         self.endings = LongWork(clock, LOCKS_TURN_SECONDS)
-        self._tasks: dict[Deferred[Any], None] = {}
+        #: The work in progress, and whether each is the call of a client. The others put or delete the key of a call.
+        self._tasks: dict[Deferred[Any], bool] = {}
         self._is_stopped = False
         #: Sessions without a put in progress, each with its next serial.
         self._idle_sessions: list[tuple[int, int]] = []
@@ -89,11 +90,15 @@ class LockQueues:
         self._is_stopped = True
         self.endings.begin(_cancel_all(list(self._tasks)))
 
+    def interrupt(self) -> None:
+        """End the calls that wait or observe, because the node pauses. Their keys are deleted when the cluster serves again."""
+        self.endings.begin(_cancel_all([task for task, is_call in self._tasks.items() if is_call]))
+
     def when_stopped(self) -> Deferred[None]:
         """After `stop`, fire when all calls have ended, and have asked the node to delete their keys."""
         return self.endings.after_present_jobs()
 
-    def _start(self, work: Coroutine[Any, Any, T]) -> Deferred[T]:
+    def _start(self, work: Coroutine[Any, Any, T], is_call: bool = True) -> Deferred[T]:
         """Run work that ends when the node stops."""
 
         def ended(result: Any) -> Any:
@@ -102,7 +107,7 @@ class LockQueues:
             return Failure(_stopped()) if is_stopped else result
 
         task = Deferred.fromCoroutine(work)
-        self._tasks[task] = None
+        self._tasks[task] = is_call
         return task.addBoth(ended)
 
     async def _with_retries(self, attempt: Callable[[], Awaitable[T]]) -> T:
@@ -139,7 +144,7 @@ class LockQueues:
             return held
         # A write cannot be withdrawn. So it continues after a cancellation, and then its key is removed.
         joined = Deferred[Record]()
-        joining = self._start(self._join(put, lambda: joined.called))
+        joining = self._start(self._join(put, lambda: joined.called), is_call=False)
 
         def pass_on(result: Any) -> Any:
             if not joined.called:
@@ -148,7 +153,7 @@ class LockQueues:
 
         def leave(own: Record | None) -> None:
             if own is not None:
-                self._start(self._leave(name, put.key, own)).addErrback(_log_defect)
+                self._start(self._leave(name, put.key, own), is_call=False).addErrback(_log_defect)
 
         joining.addBoth(pass_on)
         try:

@@ -428,6 +428,8 @@ class EtcdService:
         leader_id = self._node.leader_id
         if leader_id is None or self._node.removal is not None:
             return "RAFT NO LEADER"
+        if self._node._pause.reason:
+            return self._node._pause.reason
         own, leader = number_of(self._node.node_id), number_of(leader_id)
         # All nodes reach the quota together. If a load balancer avoided them, no client could delete keys.
         for each in listed_alarms(alarm for alarm in self._node.alarms.active if alarm.kind != QUOTA_EXCEEDED):
@@ -463,8 +465,17 @@ class EtcdCall(Struct, frozen=True):
 
     def endpoint(self, error_response: Callable[[BaseException, Problem | None], Response]) -> Endpoint:
         """Return the declaration of this call for a protocol with these errors."""
-        return Endpoint(self.permission, error_response=error_response, may_write=self.may_write, may_wait=self.may_wait)
+        return Endpoint(
+            self.permission,
+            error_response=error_response,
+            may_write=self.may_write,
+            may_wait=self.may_wait,
+            is_open_in_pause=self.name in _STATUS_CALLS,
+        )
 
+
+#: The calls that a node also answers while it serves no clients because of split brain.
+_STATUS_CALLS: Final = ("Maintenance/Status", "Maintenance/Alarm", "Cluster/MemberList", "Auth/AuthStatus", "Auth/Authenticate")
 
 CALLS: Final = (
     EtcdCall("KV/Range", ("kv/range",), READER, RangeRequest, EtcdService.range),

@@ -28,6 +28,9 @@ from hraft.errors import (
 from hraft.peers import interface
 from hraft.peers.wire import BoxCodec
 
+#: The message of the error for a request that the peer does not know.
+UNSUPPORTED_REQUEST = "the peer's release of hraft does not support this request"
+
 
 class Fields(amp.Argument):
     """An argument that is a struct. Each of its fields is a key of the box, and may be longer than a value of AMP."""
@@ -93,7 +96,7 @@ def error_received(error: BaseException) -> BaseException:
         case _TemporaryRefusal():
             return ChangeRefused(str(error), temporary=True)
         case amp.UnhandledCommand():
-            return PeerUnreachable("the peer's release of hraft does not support this request")
+            return PeerUnreachable(UNSUPPORTED_REQUEST)
         case amp.UnknownRemoteError():
             return OutcomeUnknown(f"the peer failed to answer: {error.description}")
         case ConnectionLost():
@@ -199,6 +202,13 @@ class ShareView(PeerCommand):
 
     arguments = [(b"request", Fields(interface.ShareView))]
     response = [(b"response", Fields(interface.ClusterView))]
+
+
+class ShareSightings(PeerCommand):
+    """Tell a member about other clusters, and ask whether it serves clients."""
+
+    arguments = [(b"request", Fields(interface.ShareSightings))]
+    response = [(b"response", Fields(interface.ServingState))]
 
 
 #: All commands by their name. A PeerRequest is sent as the command with its name.

@@ -57,10 +57,10 @@ class ClusterJoin:
 
     # --- becoming a member -----------------------------------------------------------------------
 
-    async def become_member(self, serving: Deferred[None]) -> None:
+    async def become_member(self) -> None:
         """Send join requests if the node is not a member yet. Otherwise ask --join where the members are.
 
-        `serving` fires when no other cluster keeps the node from serving. Raises ChangeRefused or WrongPeer.
+        Raises ChangeRefused or WrongPeer.
         """
         node, client = self._node, self._client
         if client is None or node.removal is not None:
@@ -69,24 +69,24 @@ class ClusterJoin:
         configuration = node.status().configuration
         is_replica = self._is_learner and node.node_id in configuration.replicas
         if not node.has_empty_log and (node.node_id in configuration.voters or is_replica):
-            await self._check_members(client, serving)
+            await self._check_members(client)
             return
-        is_learner = not node.has_empty_log and configuration.is_member(node.node_id)
-        if not is_learner:
+        if node.has_empty_log or not configuration.is_member(node.node_id):
             await client.check_cluster(node.cluster_id)
         member = self._when_member()
         while not member.called and node.removal is None:
-            await client.ask_to_join(lambda: node.has_empty_log, node.cluster_id if is_learner else None)
+            await client.ask_to_join(lambda: node.has_empty_log, node.cluster_id)
             deadline = self._clock.seconds() + SECONDS_BETWEEN_ASKING
             while not member.called and self._clock.seconds() < deadline:
                 await deferLater(self._clock, SECONDS_BETWEEN_LOOKS)
 
-    async def _check_members(self, client: JoinClient, serving: Deferred[None]) -> None:
+    async def _check_members(self, client: JoinClient) -> None:
         """Ask the nodes at --join for the members' addresses, and warn if they are not those of this cluster."""
         node = self._node
         found = await client.find_members(node.cluster_id)
-        await serving
-        if found.other_clusters or not found.is_ours:
+        self._suggest_addresses(found.addresses)
+        await node._pause.when_decided()
+        if (found.other_clusters or not found.is_ours) and not node._pause.reason:
             _log.warn(
                 "{node}: continuing as a member of cluster {cluster}; could not check --join: {reasons}",
                 node=node.node_id,
@@ -94,7 +94,6 @@ class ClusterJoin:
                 reasons="; ".join(filter(None, (found.other_clusters, *found.problems)))
                 or "it contains only the address of this node",
             )
-        self._suggest_addresses(found.addresses)
 
     def _suggest_addresses(self, addresses: dict[str, str]) -> None:
         """Try these addresses, too, because all that are in the configuration may be out of date."""
@@ -124,6 +123,11 @@ class ClusterJoin:
                 silence_seconds *= 2
                 next_log_seconds = clock.seconds() + silence_seconds
                 self._log_missing_voters()
+
+    async def wait_until_serving(self) -> None:
+        """Wait until no other cluster keeps the node from serving clients."""
+        while self._node._pause.reason and self._node.removal is None:
+            await deferLater(self._clock, SECONDS_BETWEEN_LOOKS)
 
     def _log_missing_voters(self) -> None:
         """Name the voters without which there is no leader."""

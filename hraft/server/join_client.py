@@ -6,8 +6,9 @@ errors raise ChangeRefused, or WrongPeer for a different cluster.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final, TypeVar
 from urllib.parse import quote
 
@@ -26,6 +27,7 @@ from hraft.member_names import name_of
 from hraft.net.addresses import Address, url_of
 from hraft.net.tls import explain_error
 from hraft.server.bootstrap import Bootstrap, Decision, DiscoveryReply
+from hraft.server.split_brain_rule import has_quorum
 from hraft.web.admin.cluster import ClusterClaim
 
 T = TypeVar("T")
@@ -39,6 +41,7 @@ PAUSE_GROWTH = 1.6
 SECONDS_BETWEEN_WORDS = 10.0
 #: How much of a plain text response is logged.
 _TEXT_BYTES = 300
+_NOT_A_NODE = "the response is not that of a hraft node"
 
 SECONDS_BETWEEN_ROUNDS: Final = 0.25
 #: Error codes that only a member sends to a discovery request: its release has no /v1/discovery, or it does not allow this host
@@ -101,7 +104,7 @@ class JoinClient:
         ask_without_login: Ask | None = None,
     ) -> None:
         """`answers` receives the last response of each target by its address, for the dashboard."""
-        #: The id of this node in Raft. `choose_id` sets it.
+        #: The id of this node in Raft. `choose_cluster` sets it.
         self.member_id = node_id
         self._clock = clock
         self._ask = ask
@@ -113,21 +116,92 @@ class JoinClient:
         self._role = {"learner": True} if is_learner else {}
         self._answers = {} if answers is None else answers
         self._last_log_seconds: float | None = None
+        self._chosen_cluster_id = ""
 
-    async def cluster_id(self) -> str:
-        """Return the cluster id of the first target that responds."""
-        return await self._first_answer(self._cluster_id_of)
+    async def choose_cluster(self) -> str:
+        """Return the id of the cluster that this node, which has no data, is to join. Raises ChangeRefused.
+
+        That is the only cluster at the targets that has a quorum. While there is none, or more than one, this waits. It also sets
+        `member_id` to the id with which the node can join that cluster.
+        """
+
+        async def ask_one(target: Address, cluster: str) -> str:
+            cluster_id = await self._cluster_id_of(target)
+            if cluster_name(cluster_id).decode() != cluster:
+                raise _TemporaryError("it belongs to another cluster now")
+            self.member_id = await self._id_from(target)
+            return cluster_id
+
+        async def attempt() -> str:
+            cluster, targets = self._only_working_cluster(await self._all_claims())
+            cluster_id = await self._ask_in_turn(targets, partial(ask_one, cluster=cluster))
+            self._prefer(targets)
+            return cluster_id
+
+        self._chosen_cluster_id = await self._with_retries(attempt)
+        return self._chosen_cluster_id
 
     async def check_cluster(self, cluster_id: str) -> None:
-        """Raise WrongPeer if the targets belong to a different cluster than the data directory of this node."""
-        found = await self.cluster_id()
-        if found != cluster_id:
+        """Wait until a target belongs to this cluster. Raises WrongPeer if none does, and another cluster has a quorum."""
+        if cluster_id == self._chosen_cluster_id:
+            return
+
+        async def attempt() -> None:
+            claims, own_cluster = await self._all_claims(), cluster_name(cluster_id).decode()
+            if own_targets := [target for target, claim in claims.items() if claim.cluster == own_cluster]:
+                self._prefer(own_targets)
+                return
+            _, targets = self._only_working_cluster(claims)
+            found = await self._ask_in_turn(targets, self._cluster_id_of)
             raise WrongPeer(f"the cluster at --join is {found}, but this node's data directory belongs to cluster {cluster_id}")
 
-    async def choose_id(self) -> str:
-        """Choose the id with which this node, which has no data, can join the cluster. Raises ChangeRefused."""
-        self.member_id = await self._first_answer(self._id_from)
-        return self.member_id
+        await self._with_retries(attempt)
+
+    async def _all_claims(self) -> dict[Address, ClusterClaim]:
+        """Return the claims of all targets that belong to a cluster."""
+
+        async def ask_one(target: Address) -> ClusterClaim | None:
+            try:
+                claim = await self._claim_of(target)
+            except _TemporaryError:
+                return None
+            if claim is not None:
+                return claim
+            # A proxy in front of the node may require a login for each request.
+            status = await self._status_of(target)
+            cluster_id, leader = status.body.get("cluster_id"), _member(status.body.get("leader"))
+            if status.code == 200 and isinstance(cluster_id, str) and cluster_id:
+                return ClusterClaim(cluster_name(cluster_id).decode(), has_leader=leader is not None)
+            _check_login(target, status)
+            if status.code == 200:
+                self._answers[str(target)] = _NOT_A_NODE
+            return None
+
+        claims = await self._ask_all(ask_one)
+        return {target: claim for target, claim in zip(self.targets, claims, strict=True) if claim is not None}
+
+    def _only_working_cluster(self, claims: dict[Address, ClusterClaim]) -> tuple[str, list[Address]]:
+        """Return the name and the targets of the only cluster with a quorum. Raises _TemporaryError for none or several."""
+        targets: dict[str, list[Address]] = {}
+        for target, claim in claims.items():
+            if has_quorum(claim, claims.values()):
+                targets.setdefault(claim.cluster, []).append(target)
+        if len(targets) > 1:
+            groups = [f"one at {', '.join(map(str, each))}" for each in targets.values()]
+            reason = (
+                f"the addresses in --join lead to {len(targets)} clusters, {' and '.join(groups)}; this node joins none of them "
+                "until you correct --join, or stop all clusters but one: docs/recovery.md#two-clusters"
+            )
+            self._answers.update({str(target): reason for each in targets.values() for target in each})
+            raise _TemporaryError(reason)
+        if not targets:
+            self._answers.update({str(target): "its cluster has no leader" for target in claims})
+            raise _TemporaryError("; ".join(f"{target}: {self._answers[str(target)]}" for target in self.targets))
+        return targets.popitem()
+
+    def _prefer(self, targets: Sequence[Address]) -> None:
+        """Ask these targets first from now on, so that a join does not wait for addresses that do not respond."""
+        self.targets = (*targets, *(target for target in self.targets if target not in targets))
 
     async def _id_from(self, target: Address) -> str:
         answer = await self._answer(target, f"/v1/cluster/members/{quote(self._name, safe='')}/id", None)
@@ -150,7 +224,7 @@ class JoinClient:
             found = answer.body.get("cluster_id")
             me = _member(answer.body.get("me"))
             if answer.code != 200 or not isinstance(found, str) or not found:
-                problems.append(f"{target}: {answer.reason or 'the response is not that of a hraft node'}")
+                problems.append(f"{target}: {answer.reason or _NOT_A_NODE}")
             elif found != cluster_id:
                 others.append(f"{target} in --join belongs to cluster {found[:64]}")
             elif me and me[0] != self._name:
@@ -162,10 +236,13 @@ class JoinClient:
     async def claim_of(self, target: Address) -> ClusterClaim | None:
         """Return the claim of a target; None if it does not respond, or has no cluster. Fails only with CancelledError."""
         try:
-            # An outdated address is asked for ever, and may have another owner by then. So it gets no credentials.
-            answer = await self._answer(target, "/v1/discovery", None, self._ask_without_login)
+            return await self._claim_of(target)
         except _TemporaryError:
             return None
+
+    async def _claim_of(self, target: Address) -> ClusterClaim | None:
+        # An outdated address is asked for ever, and may have another owner by then. So it gets no credentials.
+        answer = await self._answer(target, "/v1/discovery", None, self._ask_without_login)
         with suppress(msgspec.ValidationError):
             return msgspec.convert(answer.body.get("claim"), ClusterClaim)
         # An earlier release, or a node that is too full to answer, still names its cluster.
@@ -221,11 +298,15 @@ class JoinClient:
         except msgspec.ValidationError:
             return None
 
-    async def ask_to_join(self, has_empty_log: Callable[[], bool], cluster_id: str | None = None) -> None:
-        """Send join requests until a member accepts one; with `cluster_id`, only to nodes of that. Raises ChangeRefused."""
+    async def ask_to_join(self, has_empty_log: Callable[[], bool], cluster_id: str) -> None:
+        """Send join requests to the targets that belong to this cluster, until one is accepted. Raises ChangeRefused."""
 
         async def ask_one(target: Address) -> None:
-            if cluster_id is not None and (status := await self._status_of(target)).body.get("cluster_id") != cluster_id:
+            status = await self._status_of(target)
+            # A node of another cluster may refuse the login, too. That must not end the start.
+            if status.cluster in ("", cluster_name(cluster_id).decode()):
+                _check_login(target, status)
+            if status.body.get("cluster_id") != cluster_id:
                 raise _TemporaryError("it belongs to another cluster" if status.code == 200 else status.reason)
             # An earlier request whose response was lost may have made this node a member, and the leader now sends it entries.
             # It must not be rejected as a voter that lost its disk. So report whether the log is empty now, and retry if the
@@ -241,7 +322,7 @@ class JoinClient:
             if not 200 <= answer.code < 300:
                 raise _TemporaryError(answer.reason)
 
-        await self._first_answer(ask_one)
+        await self._with_retries(lambda: self._ask_in_turn(self.targets, ask_one))
 
     async def _cluster_id_of(self, target: Address) -> str:
         answer = await self._answer(target, "/status", None)
@@ -250,7 +331,7 @@ class JoinClient:
         if answer.code != 200:
             raise _TemporaryError(answer.reason)
         if not isinstance(cluster_id, str) or not cluster_id:
-            raise _TemporaryError("the response is not that of a hraft node")
+            raise _TemporaryError(_NOT_A_NODE)
         return cluster_id
 
     async def _answer(self, target: Address, path: str, request: dict[str, Any] | None, ask: Ask | None = None) -> JoinResponse:
@@ -266,24 +347,31 @@ class JoinClient:
         return answer
 
     async def _ask_all(self, ask_one: Callable[[Address], Coroutine[Deferred[Any], Any, T]]) -> list[T]:
-        """Ask all targets at the same time. `ask_one` may raise only CancelledError."""
+        """Ask all targets at the same time. Raises the first error of `ask_one`."""
         asking = [Deferred.fromCoroutine(ask_one(target)) for target in self.targets]
         try:
             return await gatherResults(asking, consumeErrors=True)
         except FirstError as error:
             error.subFailure.raiseException()
 
-    async def _first_answer(self, ask_one: Callable[[Address], Awaitable[T]]) -> T:
-        """Try all targets in turn, with growing pauses, until one returns a result."""
+    async def _ask_in_turn(self, targets: Sequence[Address], ask_one: Callable[[Address], Awaitable[T]]) -> T:
+        """Return the first result that one of these targets gives. Raises _TemporaryError with the reasons of all."""
+        reasons = []
+        for target in targets:
+            try:
+                return await ask_one(target)
+            except _TemporaryError as error:
+                reasons.append(f"{target}: {error}")
+        raise _TemporaryError("; ".join(reasons))
+
+    async def _with_retries(self, attempt: Callable[[], Awaitable[T]]) -> T:
+        """Retry after each temporary error, with growing pauses."""
         pause_seconds = FIRST_PAUSE_SECONDS
         while True:
-            reasons = []
-            for target in self.targets:
-                try:
-                    return await ask_one(target)
-                except _TemporaryError as error:
-                    reasons.append(f"{target}: {error}")
-            self._log_reasons("; ".join(reasons))
+            try:
+                return await attempt()
+            except _TemporaryError as error:
+                self._log_reasons(str(error))
             await deferLater(self._clock, pause_seconds)
             pause_seconds = min(pause_seconds * PAUSE_GROWTH, LONGEST_PAUSE_SECONDS)
 

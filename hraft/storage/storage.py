@@ -33,6 +33,8 @@ from hraft.storage.snapshots import FoundSnapshots, ReceivedSnapshot, SnapshotFi
 #: A cluster that must not repeat the indexes and revisions of an earlier one continues at the present time in this unit. No
 #: cluster writes faster than this clock.
 INDEX_NANOSECONDS = 10_000
+#: A time in 2014, in that unit. Every clock that is set has passed it, and no cluster counts that far by itself.
+PAST_TIME_INDEX = 2**47
 
 
 def begin_cluster(

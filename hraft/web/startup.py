@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Protocol, cast
 
 import msgspec
@@ -16,7 +16,6 @@ from hraft.http.problems import ETCD_ERROR, NOT_DONE, Problem, retry_later
 from hraft.http.resource import ApiResource, new_app
 from hraft.http.streams import Streaming
 from hraft.node.health import Check, liveness
-from hraft.web.admin.cluster import DiscoveryDocument
 from hraft.web.admin.health import health_response
 from hraft.web.api import problem_of
 from hraft.web.dashboard import FILES, dashboard_file
@@ -48,8 +47,6 @@ class StartupApi:
     streaming: Sequence[Streaming] = ()
     #: Set with --bootstrap-expect.
     discovery: Discovery | None = None
-    #: Returns the body of /v1/discovery while a node that has a cluster checks --join.
-    as_member: Callable[[], DiscoveryDocument] | None = None
     #: Protects the dashboard. Set when the service starts.
     guard: Guard | None = None
 
@@ -74,10 +71,9 @@ class StartupApi:
 
     @app.route("/v1/discovery")
     def discover(self, request: Any) -> Any:
-        reply = self.as_member if self.discovery is None else self.discovery.reply
-        if reply is None:
+        if self.discovery is None:
             return self.other(request)
-        return Response(200, headers_of(JSON), msgspec.json.encode(reply()))
+        return Response(200, headers_of(JSON), msgspec.json.encode(self.discovery.reply()))
 
     @app.route("/<path:rest>")
     def other(self, request: Any, rest: bytes = b"") -> Any:

@@ -33,6 +33,7 @@ from hraft.node.events import EventHistory, EventLog
 from hraft.node.health import Alarms, Check
 from hraft.node.interface import Observer, ReadLevel
 from hraft.node.member_status import MemberStatus, member_statuses
+from hraft.node.pause import Pause
 from hraft.node.service import Counts
 from hraft.node.state_machine import Backup
 from hraft.peers.interface import ChangeOutcome, JoinOutcome, MemberChange
@@ -106,6 +107,7 @@ class FakeNode:
     changes_members: bool = False
     removal: NodeRemoved | None = None
     contradiction = ""
+    _pause: Pause = field(default_factory=Pause)
     feature_level: int = FEATURE_LEVEL
     #: How often it was to ask its leader, and what that has said.
     looks_count: int = 0

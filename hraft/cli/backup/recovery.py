@@ -28,14 +28,21 @@ from hraft.net.addresses import parse_advertised
 from hraft.raft.codec import new_entry
 from hraft.raft.node import bootstrap_save
 from hraft.raft.types import Entry, EntryId, EntryKind, HardState, Save, Snapshot
-from hraft.storage.directory import FORMATS, Identity, has_data, is_empty, make_directories, read_identity, write_identity
+from hraft.storage.directory import (
+    FORMATS,
+    Identity,
+    has_data,
+    is_empty,
+    make_directories,
+    read_identity,
+    write_identity,
+    write_restored,
+)
 from hraft.storage.files import LocalFileSystem
-from hraft.storage.storage import INDEX_NANOSECONDS, Storage, begin_cluster
+from hraft.storage.storage import INDEX_NANOSECONDS, PAST_TIME_INDEX, Storage, begin_cluster
 
 #: If the clock is behind, a new cluster continues at least this far ahead of the old one.
 NEW_CLUSTER_GAP_COUNT = 1_000_000_000
-#: A time in 2014, in units of INDEX_NANOSECONDS. Every clock that is set has passed it.
-_PAST_TIME = 2**47
 #: Revisions that were raised above the clock stay ahead of it by a multiple of this. The clock needs 178 years for one step.
 _LEAD_STEP_COUNT = 2**49
 
@@ -52,7 +59,7 @@ def continue_at_time(store: KeyValueStore, last_index: int, now_nanoseconds: int
     """
     time = now_nanoseconds // INDEX_NANOSECONDS
     # A correct clock had passed this value when the state was saved.
-    passed_time = max(last_index, _PAST_TIME)
+    passed_time = max(last_index, PAST_TIME_INDEX)
     if time <= passed_time:
         # Even a wrong clock makes two restores differ. The whole time as a gap would soon use up the numbers below 2**53.
         gap_count = NEW_CLUSTER_GAP_COUNT + time % NEW_CLUSTER_GAP_COUNT
@@ -126,8 +133,9 @@ def _new_cluster(directory: str, old_cluster_id: str, node_id: str) -> Iterator[
         yield path, identity
         # As a node does at startup: verify everything, and start the log after the snapshot.
         storage = Storage(files, path, identity.cluster_id)
-        storage.recover()
+        recovered = storage.recover()
         storage.close()
+        write_restored(files, path, identity.cluster_id, recovered.base.index + len(recovered.entries))
         write_identity(files, path, identity)
 
 

@@ -308,20 +308,34 @@ _JSON = headers_of(JSON)
 
 
 class ClusterClaim(msgspec.Struct, frozen=True):
-    """What decides which of two clusters serves (`hraft.server.rival_clusters`). Clusters are named as in X-Hraft-Cluster."""
+    """What a node reports about its cluster, so that other nodes detect split brain. Clusters are named as in X-Hraft-Cluster."""
+
+    # `hraft.server.split_brain_rule` explains the terms. The defaults stand for a node of an earlier release, which lacks some
+    # or all of the fields. They are chosen so that no data of such a node is discarded.
 
     cluster: str
-    #: Identifies the process. Empty if the node has only told the name of its cluster, as earlier releases do.
+    #: Identifies the process. Empty if the node has only told the name of its cluster, as hraft 0.5 and earlier do.
     life: str = ""
     voters_count: int = 0
     is_voter: bool = False
     has_leader: bool = True
+    #: The cluster has served clients since this process started. This stays true during a pause.
     is_serving: bool = True
-    #: The entries that its log had when the node started, and all later ones. The log of a restored node begins empty.
+    #: Only nodes of hraft 0.6 use these two: the number of entries in the log since the start, and the last index.
     entries_count: int = 0
     last_index: int = 0
-    #: The other clusters that the node has seen at its --join.
+    #: The other clusters that the members see at their --join.
     rivals: list[str] = []
+    #: The node is connected to a majority of the voters, so there will be a leader soon.
+    has_majority: bool = False
+    #: False for a restored node that no client has written to, and that no other node has joined.
+    is_used: bool = True
+    #: The cluster comes from a restore or a recovery.
+    is_restored: bool = False
+    #: The node refuses clients because of another cluster.
+    is_paused: bool = False
+    #: The addresses at which the members see the other clusters.
+    other_addresses: list[str] = []
 
 
 class DiscoveryDocument(msgspec.Struct):

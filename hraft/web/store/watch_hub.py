@@ -328,15 +328,18 @@ class Hub:
         store: Callable[[], Store],
         watchers_count: int = limits.WATCHERS_COUNT,
         leaderless_seconds: Callable[[], float] = lambda: 0.0,
+        pause_reason: Callable[[], str] = lambda: "",
     ) -> None:
         """`store` returns the current store, because a snapshot from the leader replaces it.
 
-        `leaderless_seconds` returns for how long this node had no contact with a leader.
+        `leaderless_seconds` returns for how long this node had no contact with a leader. `pause_reason` returns why this node
+        serves no clients at the moment, or an empty string.
         """
         self.clock = clock
         self._store = store
         self._watchers_count = watchers_count
         self._leaderless_seconds = leaderless_seconds
+        self._pause_reason = pause_reason
         self._watchers: dict[Watcher, None] = {}
         #: How many of them share an outlet.
         self._sharing_count = 0
@@ -744,6 +747,9 @@ class Hub:
         self._is_check_due = False
         first, now = self._store().kept_revision, self.clock.seconds()
         self._changed_keys = {last: keys for last, keys in self._changed_keys.items() if self._behind and last > first}
+        if reason := self._pause_reason():
+            # After an error with this code, the clients of all releases resume their watches.
+            yield from self._disconnect_all(list(self._watchers), retry_later("stopping", reason, outcome=NOT_DONE))
         if self.is_leaderless:
             yield from self._disconnect_all(
                 (each for each in list(self._watchers) if each.view.ends_without_leader), leaderless()

@@ -1,0 +1,359 @@
+"""Detects split brain: finds other clusters at the addresses in --join, and applies `hraft.server.split_brain_rule` to them.
+
+A node polls each of its --join addresses for as long as it runs, because an address can change its owner. The response is the
+`ClusterClaim` of the node at that address. A claim of another cluster is a `Sighting`.
+
+The members of a cluster can have different addresses in --join, or none. So a node sends its sightings to all other members over
+the Raft port, and each member applies the rule to the sightings of all of them. In this way, the whole cluster pauses together.
+The response of a member says whether it serves. That is how a node in a rolling restart finds out that its cluster serves.
+
+A node only acts on addresses from the command lines of the members, so no request of a stranger can stop it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+from uuid import uuid4
+
+import msgspec
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from hraft.errors import PeerUnreachable
+from hraft.http.messages import cluster_name
+from hraft.net.addresses import Address
+from hraft.node import NodeService
+from hraft.node.health import SPLIT_BRAIN, Alarm
+from hraft.node.pause import STOPPING
+from hraft.peers.commands import UNSUPPORTED_REQUEST
+from hraft.peers.interface import ServingState, ShareSightings, Transport
+from hraft.server.restored_cluster import RestoredCluster
+from hraft.server.split_brain_rule import Action, action_for, has_quorum, is_other_cluster, is_related
+from hraft.web.admin.cluster import ClusterClaim
+
+if TYPE_CHECKING:
+    from hraft.server.join_client import JoinClient
+
+#: How often a node polls an address that does not respond or belongs to another cluster, and shares its sightings.
+POLL_INTERVAL_SECONDS: Final = 1.0
+#: How often a node polls an address of its own cluster. In a healthy cluster, these are all addresses.
+OWN_POLL_INTERVAL_SECONDS: Final = 5.0
+#: The sightings of another member count for this time, unless that member sends new ones.
+SHARED_LIFETIME_SECONDS: Final = 3.0
+#: After its start, a node gives the other members this time to connect and to report that they serve. Meanwhile, it asks them
+#: at the shorter interval, and does not shut down.
+CONNECT_SECONDS: Final = 2.0
+CONNECT_INTERVAL_SECONDS: Final = 0.05
+MANUAL: Final = "docs/recovery.md#two-clusters"
+
+_log = Logger()
+
+
+class Sighting(msgspec.Struct, frozen=True):
+    """A node of another cluster, at an address in the --join of the member `seen_by`."""
+
+    address: str
+    claim: ClusterClaim
+    #: How messages refer to the other cluster.
+    description: str
+    seen_by: str
+
+
+_sightings_decoder = msgspec.json.Decoder(list[Sighting])
+
+
+class SplitBrainMonitor:
+    """Pauses its node, resumes it or shuts it down because of other clusters, and raises the alarm `split_brain`."""
+
+    def __init__(
+        self,
+        clock: IReactorTime,
+        node: NodeService,
+        transport: Transport,
+        restored: RestoredCluster,
+        paused: Callable[[], None],
+        shut_down: Callable[[str, str | None], None],
+    ) -> None:
+        """Create a monitor. The node serves no clients until `start` has been called, and has found that it may.
+
+        `paused()` is called when the node begins to refuse clients. `shut_down(reason, superseded_by)` must end the process.
+        `superseded_by` names the other cluster if that is related, and so later starts must not serve either.
+        """
+        self._clock = clock
+        self._node = node
+        self._transport = transport
+        self._restored = restored
+        self._paused = paused
+        self._shut_down = shut_down
+        self._pause = node._pause
+        self._cluster = cluster_name(node.cluster_id).decode()
+        self._life = uuid4().hex
+        self._first_index = node.status().first_index
+        self._connect_deadline = clock.seconds() + CONNECT_SECONDS
+        self._has_served = False
+        self._is_running = False
+        #: The addresses in --join whose first poll has not ended yet.
+        self._unpolled: set[Address] = set()
+        self._own_sightings: dict[Address, Sighting] = {}
+        #: The sightings of each other member, and when they arrived.
+        self._shared_sightings: dict[str, tuple[list[Sighting], float]] = {}
+        #: The members that have not responded to the last request yet.
+        self._asked_members: set[str] = set()
+        self._polling: list[Deferred[None]] = []
+        self._timer: IDelayedCall | None = None
+        self._pause.postpone_decision()
+        node._answer_sightings = self._receive
+
+    def start(self, client: JoinClient | None, is_serving: bool) -> None:
+        """Poll the addresses of `client`, if there is one. `is_serving`: the node has just created or found its cluster."""
+        self._is_running = True
+        self._has_served = is_serving
+        self._unpolled = set() if client is None else set(client.targets)
+        self._tick()
+        if client is not None:
+            for target in dict.fromkeys(client.targets):
+                self._polling.append(Deferred.fromCoroutine(self._poll(client, target)).addErrback(self._failed))
+
+    def stop(self) -> None:
+        """Poll no more. Requests that wait for the first decision are refused."""
+        self._is_running = False
+        for polling in self._polling:
+            polling.cancel()
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if self._pause.is_undecided:
+            self._pause.decide(STOPPING)
+
+    def claim(self) -> ClusterClaim:
+        """Return what this node reports to the nodes that poll it."""
+        node, status, sightings = self._node, self._node.status(), self._sightings()
+        voters = status.configuration.voters
+        is_voter = status.node_id in voters
+        return ClusterClaim(
+            cluster=self._cluster,
+            life=self._life,
+            voters_count=len(voters),
+            is_voter=is_voter,
+            has_leader=node.can_reach_leader,
+            is_serving=self._is_serving(),
+            entries_count=status.last.index + 1 - self._first_index if is_voter else 0,
+            last_index=status.last.index,
+            rivals=sorted({each.claim.cluster for each in sightings}),
+            has_majority=2 * len(node.unreachable_voters()) < len(voters),
+            is_used=self._restored.is_used(),
+            is_restored=self._restored.is_restored(),
+            is_paused=bool(self._pause.reason) and not self._pause.is_undecided,
+            other_addresses=sorted({each.address for each in sightings}),
+        )
+
+    def _is_serving(self) -> bool:
+        """Return whether the cluster has served clients since this process started. That stays true during a pause.
+
+        Accepting requests is not enough. A node that has never had a leader has acknowledged nothing, so it is still starting.
+        """
+        if not self._has_served and not self._pause.reason:
+            self._has_served = self._node.counts().leader_changes_count > 0
+        return self._has_served
+
+    def _sightings(self) -> list[Sighting]:
+        """Return the sightings of this node, and then those of the other members."""
+        shared = [sighting for sightings, _ in self._shared_sightings.values() for sighting in sightings]
+        return [*self._own_sightings.values(), *shared]
+
+    # --- polling the addresses in --join ---------------------------------------------------------
+
+    async def _poll(self, client: JoinClient, target: Address) -> None:
+        last_sighting: Sighting | None = None
+        while self._is_running and self._node.removal is None:
+            claim = await client.claim_of(target)
+            interval_seconds = POLL_INTERVAL_SECONDS
+            previous = self._own_sightings.get(target)
+            if claim is not None and self._is_other_cluster(claim):
+                last_sighting = self._own_sightings[target] = await self._sighting(client, target, claim, last_sighting)
+            else:
+                self._own_sightings.pop(target, None)
+                if claim is not None:
+                    interval_seconds = OWN_POLL_INTERVAL_SECONDS
+            if target in self._unpolled or self._own_sightings.get(target) != previous:
+                self._unpolled.discard(target)
+                self._share()
+                self._apply_rule()
+            await deferLater(self._clock, interval_seconds)
+
+    def _is_other_cluster(self, claim: ClusterClaim) -> bool:
+        if claim.cluster == self._cluster and claim.voters_count != 1:
+            return False  # The usual case, without the cost of the own claim.
+        return is_other_cluster(self.claim(), claim)
+
+    async def _sighting(self, client: JoinClient, target: Address, claim: ClusterClaim, last: Sighting | None) -> Sighting:
+        """Return the sighting of another cluster. Ask for the id of that cluster only once, because that needs a login."""
+        if last is not None and last.claim.cluster == claim.cluster:
+            return msgspec.structs.replace(last, claim=claim)
+        cluster_id = await client.cluster_id_at(target)
+        if cluster_id == self._node.cluster_id:
+            description = "a copy of this cluster"
+        elif cluster_id:
+            description = f"cluster {cluster_id}"
+        else:
+            description = "another cluster"
+        _log.warn(
+            "{node}: {target} in --join belongs to {other}, and clients must not use both clusters: {manual}",
+            node=self._node.node_id,
+            target=str(target),
+            other=description,
+            manual=MANUAL,
+        )
+        return Sighting(str(target), claim, description, self._node.node_id)
+
+    def _failed(self, failure: Failure) -> None:
+        if not failure.check(CancelledError):
+            _log.failure("{node}: internal error", failure, node=self._node.node_id)
+            self._node._halt("internal error in the check for split brain")
+
+    # --- the other members -----------------------------------------------------------------------
+
+    def _tick(self) -> None:
+        """Exchange the sightings with the other members, and apply the rule. This repeats while there is anything to do."""
+        self._timer = None
+        oldest = self._clock.seconds() - SHARED_LIFETIME_SECONDS
+        self._shared_sightings = {member: shared for member, shared in self._shared_sightings.items() if shared[1] > oldest}
+        if self._own_sightings or not self._is_serving():
+            self._share()
+        self._apply_rule()
+
+    def _schedule_tick(self) -> None:
+        is_idle = self._is_serving() and not self._sightings()
+        if self._is_running and self._timer is None and not is_idle:
+            is_connecting = self._clock.seconds() < self._connect_deadline and not self._is_serving()
+            self._timer = self._clock.callLater(CONNECT_INTERVAL_SECONDS if is_connecting else POLL_INTERVAL_SECONDS, self._tick)
+
+    def _other_members(self) -> list[str]:
+        names = self._node.status().configuration.members
+        return [self._node.member_id(name) for name in names if name != self._node.node_id]
+
+    def _share(self) -> None:
+        """Send the own sightings to all connected members. An empty list withdraws the earlier ones."""
+        request = ShareSightings(msgspec.json.encode(list(self._own_sightings.values())))
+        for member in self._other_members():
+            if member not in self._asked_members and self._transport.is_connected(member):
+                self._asked_members.add(member)
+                self._transport.call(member, request).addBoth(self._member_responded, member)
+
+    def _member_responded(self, response: ServingState | Failure, member: str) -> None:
+        self._asked_members.discard(member)
+        if isinstance(response, Failure):
+            # A member of an earlier release does not know the request. Such a member serves from its start on.
+            is_serving = bool(response.check(PeerUnreachable)) and str(response.value) == UNSUPPORTED_REQUEST
+        else:
+            is_serving = response.is_serving
+        self._has_served = self._has_served or is_serving
+        self._apply_rule()
+
+    def _receive(self, member: str, request: ShareSightings) -> ServingState:
+        """Store the sightings of another member, and respond whether this node serves."""
+        try:
+            sightings = _sightings_decoder.decode(request.sightings)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):  # They are from a later release.
+            sightings = []
+        if sightings:
+            self._shared_sightings[member] = sightings, self._clock.seconds()
+            self._apply_rule()
+        elif self._shared_sightings.pop(member, None) is not None:
+            self._apply_rule()
+        return ServingState(self._is_serving())
+
+    # --- applying the rule -----------------------------------------------------------------------
+
+    def _apply_rule(self) -> None:
+        if not self._is_running:
+            return
+        if self._node.removal is not None:  # It refuses all requests anyway, and belongs to no cluster.
+            self._pause.decide("")
+            self._node.alarms.clear(SPLIT_BRAIN)
+            self.stop()
+            return
+        own, sightings = self.claim(), self._sightings()
+        claims = [each.claim for each in sightings]
+        # What is left of a related cluster without a quorum is ignored. Usually these are the old nodes after a restore.
+        others = [each for each in sightings if not is_related(own, each.claim) or has_quorum(each.claim, claims)]
+        other = max(others, key=lambda each: action_for(own, each.claim), default=None)
+        action = Action.SERVE if other is None else action_for(own, other.claim)
+
+        # A member may be about to report that the cluster serves, which would change the action.
+        is_connecting = not own.is_serving and self._clock.seconds() < self._connect_deadline and bool(self._other_members())
+        # The members must also have received the sighting first. Otherwise, those that cannot see the other cluster would serve.
+        if other is not None and action is Action.SHUT_DOWN and not is_connecting and not self._asked_members:
+            self._end(own, other)
+            return
+        if action is Action.SERVE:
+            is_decided = own.is_serving or not self._unpolled
+        else:
+            is_decided = not (is_connecting and self._pause.is_undecided)
+        if is_decided:
+            self._report(own, other, action is not Action.SERVE)
+        self._schedule_tick()
+
+    def _report(self, own: ClusterClaim, other: Sighting | None, is_paused: bool) -> None:
+        """Pause or resume the node, and raise or end the alarm."""
+        node, was_paused = self._node, own.is_paused
+        if other is None:
+            node.alarms.clear(SPLIT_BRAIN)
+        else:
+            detail = f"{self._problem(other)}, {_consequence(own, other.claim, is_paused)}"
+            node.alarms.activate(Alarm(SPLIT_BRAIN, (node.node_id,), detail))
+        if other is None or not is_paused:
+            if was_paused:
+                _log.info("{node}: serving clients, because no other cluster prevents that any more", node=node.node_id)
+            self._pause.decide("")
+            return
+        reason = (
+            f"split brain: another cluster responds at {other.address}, so this node serves no clients until one of the two "
+            f"clusters is stopped; run `hraft doctor`, and see {MANUAL}"
+        )
+        self._pause.decide(reason)
+        if not was_paused:
+            _log.error("{node}: {reason}", node=node.node_id, reason=reason)
+            self._paused()
+
+    def _problem(self, other: Sighting) -> str:
+        option = "--join" if other.seen_by == self._node.node_id else f"the --join of {other.seen_by}"
+        return f"{other.address} in {option} belongs to {other.description}"
+
+    def _end(self, own: ClusterClaim, other: Sighting) -> None:
+        """Shut the node down, with a message that names the ways to continue."""
+        superseded_by = None
+        if is_related(own, other.claim):
+            superseded_by = f"{other.description} at {other.address}"
+            advice = (
+                "both come from the same data, and only one may serve. No node will start with this directory again. To join the "
+                "other cluster, move this directory away, and start the node with an empty data directory. To continue with this "
+                "data instead, stop all nodes of the other cluster, and run `hraft recover`. For a copy that is to run beside "
+                f"the other cluster, run `hraft recover`, and remove that cluster's addresses from --join. See {MANUAL}"
+            )
+        else:
+            advice = (
+                "to continue with that cluster, correct or omit --join, or stop the other node if it was started without --join "
+                "by mistake; to join the other one, use an empty data directory and a new --id"
+            )
+        reason = (
+            f"{self._problem(other)}, but the data directory of this node belongs to cluster {self._node.cluster_id}; {advice} "
+            "(keep the directory if clients have written to this node)"
+        )
+        self._pause.decide(f"split brain: another cluster responds at {other.address}, so this node is shutting down")
+        self.stop()
+        self._shut_down(reason, superseded_by)
+
+
+def _consequence(own: ClusterClaim, other: ClusterClaim, is_paused: bool) -> str:
+    """Return the end of the alarm's text: how the clusters are related, and whether this node serves."""
+    origin = "which comes from the same data" if is_related(own, other) else "which is unrelated"
+    if not is_paused:
+        return f"{origin}; this node keeps serving clients"
+    if own.is_serving:
+        return f"{origin}; both have served clients, so this node pauses until one of the clusters is stopped"
+    return f"{origin}; this node waits, and serves no clients until one of the clusters is stopped"
