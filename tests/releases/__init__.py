@@ -3,6 +3,7 @@
 To add a release, enter its commit into RELEASES, and run `python -m tests.releases 0.2.0`. This writes `0.2.0/data.tar.xz`: data
 directories, a backup, the users, and expected.json with what is stored. The code of a release comes from the history of git.
 From 0.2.0 on, the folder also has the output of `hraft export` in each format, for keys that all formats accept.
+The data of 0.6.0 also has the directory of a node that shut down because of split brain, with its `superseded.json`.
 
 The tests in `tests/slow/upgrades` use all of them.
 """
@@ -41,6 +42,7 @@ RELEASES = {
     "0.3.0": Release("15fa11ece959", 2),
     "0.4.0": Release("1968a8578c9a", 2),
     "0.5.0": Release("0848d135650c", 2),
+    "0.6.0": Release("c3aab49607ff", 2),
 }
 
 

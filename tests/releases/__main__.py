@@ -38,7 +38,8 @@ class Writer:
         self._users = folder / "users"
         self._token = ""
 
-    def write(self, feature_level: int) -> None:
+    def write(self, release_name: str) -> None:
+        feature_level = RELEASES[release_name].feature_level
         self._hraft("users", "add", str(self._users), "ada", "--role", "admin", stdin=f"{PASSWORD}\n")
         self._hraft("users", "add", str(self._users), "web", "--role", "write", "--write", "web/", "--no-password")
         self._token = self._hraft("users", "token", str(self._users), "ada").strip()
@@ -50,6 +51,8 @@ class Writer:
             self._write_renamed(expected)
         if feature_level >= 2:
             self._write_level_2(expected)
+        if release_name == "0.6.0":
+            self._write_superseded(expected)
         (self._folder / "expected.json").write_text(json.dumps(expected, indent=1))
 
     def _write_node(self, expected: dict[str, Any]) -> None:
@@ -199,14 +202,43 @@ class Writer:
         node.kill()
         self._keep(node, "level_2")
 
+    def _write_superseded(self, expected: dict[str, Any]) -> None:
+        """Restore one backup on two nodes, write to both, and start them again with each other in --join.
+
+        In hraft 0.6.0, the node with fewer writes stores `superseded.json` and shuts down.
+        """
+        superseded = self._restore("f")
+        remaining = self._restore("g")
+        for number in range(5):
+            self._ask(superseded, "PUT", f"/v1/kv/superseded/{number}", "written after the restore")
+        for number in range(50):
+            self._ask(remaining, "PUT", f"/v1/kv/remaining/{number}", "written after the restore")
+        expected["superseded"] = contents(superseded, self._token)
+        for node in (superseded, remaining):
+            node.terminate()
+            node.join = [superseded, remaining]
+        remaining.start().wait_until_started()
+        assert 78 == superseded.start().wait_for_exit()
+        assert (superseded.directory / "superseded.json").exists()
+        self._keep(superseded, "superseded")
+
+    def _restore(self, name: str) -> Node:
+        """Restore the backup for a new node, and start that node."""
+        node = self._node(name)
+        address = node.options[node.options.index("--raddr") + 1]
+        self._hraft("restore", str(self._folder / "backup.jsonl"), str(node.directory), "--id", name, "--raddr", address)
+        return node.start().wait_until_started()
+
     def _start(self, name: str, *options: str, join: list[Node] | None = None) -> Node:
+        return self._node(name, *options, join=join).start().wait_until_started()
+
+    def _node(self, name: str, *options: str, join: list[Node] | None = None) -> Node:
         secret = self._cluster.folder / "secret"
         secret.write_text(self._token)
         secret.chmod(0o600)
         address = f"{HOST}:{free_ports(1)[0]}"
         access = ("--auth", f"file:{self._users}", "--join-auth", str(secret))
-        node = self._cluster.node("--id", name, "--raddr", address, *access, *options, join=join)
-        return node.start().wait_until_started()
+        return self._cluster.node("--id", name, "--raddr", address, *access, *options, join=join)
 
     def _keep(self, node: Node, name: str) -> None:
         shutil.copytree(node.directory, self._folder / name)
@@ -233,7 +265,7 @@ def main(name: str) -> None:
         (place / "nodes").mkdir()
         cluster = ProcessCluster(place / "nodes")
         try:
-            Writer(unpack_source(name, place / "release"), data, cluster).write(RELEASES[name].feature_level)
+            Writer(unpack_source(name, place / "release"), data, cluster).write(name)
         finally:
             cluster.close()
         with tarfile.open(target / "data.tar.xz", "w:xz", preset=9) as archive:

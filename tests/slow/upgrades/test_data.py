@@ -110,3 +110,43 @@ def test_counters_times_to_live_and_a_raised_revision_of_a_release_are_kept(clus
     for key in ("snapshot/renamed", "log/renamed"):
         times = ask(node, token, "GET", f"/v1/ttl/{key}")[1]
         assert times["remaining"] <= times["ttl"] - ELAPSED_SECONDS + 2, "a new leader adds at most 2 s"
+
+
+@pytest.fixture
+def superseded(cluster: ProcessCluster) -> tuple[Node, dict[str, Any]]:
+    """Return a stopped node with a directory in which hraft 0.6.0 wrote superseded.json, and the expected data."""
+    folder = unpack_data("0.6.0", cluster.folder / "data")
+    node = cluster.node("--id", "f", "--auth", f"file:{folder / 'users'}", *PATIENT)
+    node.directory = folder / "superseded"
+    assert (node.directory / "superseded.json").exists()
+    return node, json.loads((folder / "expected.json").read_text("utf-8"))
+
+
+@pytest.mark.scenario("O15")
+def test_a_superseded_directory_does_not_start_with_join(cluster: ProcessCluster, superseded) -> None:
+    node, _ = superseded
+    stopped_node = cluster.node()
+    node.join = [stopped_node]
+    assert 78 == node.start().wait_for_exit()
+    assert "superseded.json" in node.log()
+    assert (node.directory / "superseded.json").exists()
+
+
+@pytest.mark.scenario("O15")
+def test_all_keys_of_a_superseded_directory_are_recovered(cluster: ProcessCluster, superseded) -> None:
+    node, expected = superseded
+    stored = expected["superseded"]["kvs"]
+    recovered = cluster.folder / "recovered"
+    run("recover", str(node.directory), str(recovered))
+    lines = run("log", "replay", "--json", str(recovered)).rstrip("\n").split("\n")
+    assert stored == known(stored, list(map(json.loads, lines)))
+    assert not (recovered / "superseded.json").exists()
+
+
+@pytest.mark.scenario("O15")
+def test_a_superseded_directory_starts_with_all_its_data_without_join(superseded) -> None:
+    node, expected = superseded
+    stored = expected["superseded"]
+    node.start().wait_until_started()
+    assert stored == known(stored, contents(node, expected["token"]))
+    assert not (node.directory / "superseded.json").exists()
