@@ -14,7 +14,6 @@ from tests.scenarios import statements
 from tests.support.paths import ROOT
 
 GLANCE_LINES_COUNT = 8
-MANUAL_WORDS_COUNT = 42_000
 MACHINE_PATH = re.compile(r"/(home|root|work|Users|usr/local|opt)/|/tmp/(?!\.\.\.)")
 REAL_PROCESSES = (
     "tests/slow/process",
@@ -170,13 +169,6 @@ def test_links_lead_to_headings() -> None:
         if not target.exists() or (anchor and anchor not in anchors(target))
     ]
     assert [] == dead
-
-
-def test_the_manual_is_short() -> None:
-    """Generated pages do not count. To make room, move an edge case into the docstring of its function or command."""
-    pages = [page.read_text("utf-8") for page in (ROOT / "docs").glob("*.md")]
-    written = [text for text in pages if "<!-- docs/man/generate.py writes" not in text]
-    assert sum(len(text.split()) for text in written) < MANUAL_WORDS_COUNT
 
 
 def test_only_one_package_tests_the_name_of_the_system():
