@@ -13,6 +13,13 @@ import re
 from collections.abc import Iterable
 
 _LATER_ID = re.compile(r"(.+) \([0-9a-f]{8}\)")
+_NAME = re.compile(r"[!-~]{1,128}")
+
+
+def check_name(name: str) -> None:
+    """Raise ValueError if `--id` does not accept this name."""
+    if not _NAME.fullmatch(name):
+        raise ValueError(f"{name[:200]!r}: an id is 1 to 128 printable ASCII characters without spaces")
 
 
 def name_of(member_id: str) -> str:

@@ -21,6 +21,7 @@ from hraft.cli.session import Session, is_without_leader, offline, pass_session
 from hraft.client.client import Client
 from hraft.client.errors import Unavailable
 from hraft.errors import BadAddress
+from hraft.member_names import check_name
 from hraft.net.addresses import is_loopback, parse_address, parse_advertised
 from hraft.raft.types import Snapshot
 from hraft.storage.backup import BackupFile
@@ -32,6 +33,15 @@ def _address(context: click.Context, parameter: click.Parameter, value: str | No
         return None if value is None else str(parse_advertised(value))
     except BadAddress as error:
         raise click.BadParameter(str(error)) from error
+
+
+def _node_id(context: click.Context, parameter: click.Parameter, value: str | None) -> str | None:
+    if value is not None:
+        try:
+            check_name(value)
+        except ValueError as error:
+            raise click.BadParameter(str(error)) from error
+    return value
 
 
 @click.command()
@@ -101,7 +111,9 @@ def _back_up(session: Session, path: str) -> tuple[Snapshot, int]:
 @click.command()
 @click.argument("file", type=click.Path(dir_okay=False, allow_dash=True))
 @click.argument("directory")
-@click.option("--id", "node_id", help="Name of the first node of the new cluster.  [default: its Raft address]")
+@click.option(
+    "--id", "node_id", callback=_node_id, help="Name of the first node of the new cluster.  [default: its Raft address]"
+)
 @click.option(
     "--raddr",
     default="localhost:12000",

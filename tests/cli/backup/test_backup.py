@@ -180,6 +180,14 @@ def test_a_restore_warns_before_a_node_of_a_real_cluster_is_named_localhost(tmp_
     assert (0, is_warned) == (result.exit_code, "--raddr" in result.stderr)
 
 
+@pytest.mark.parametrize("node_id", ["", "a b", "é", "x" * 129], ids=["empty", "space", "not ASCII", "too long"])
+def test_a_restore_refuses_an_id_that_a_node_refuses(tmp_path: Path, node_id: str) -> None:
+    result, _ = run(None, "restore", "-", str(tmp_path / "new"), "--id", node_id, stdin=WHOLE)
+    assert 2 == result.exit_code
+    assert "1 to 128 printable ASCII characters without spaces" in result.stderr
+    assert [] == os.listdir(tmp_path)
+
+
 def test_a_restore_from_stdin_needs_no_room_beside_the_directory(tmp_path: Path) -> None:
     """In a container, only the volume is writable. A missing parent stands for that here, because root may write anywhere."""
     result, _ = run(None, "restore", "-", str(tmp_path / "volume" / "new"), stdin=WHOLE)
