@@ -12,10 +12,12 @@ from collections.abc import Iterable
 from contextlib import suppress
 from gzip import BadGzipFile, GzipFile
 from io import BufferedReader
+from itertools import chain
 from os.path import dirname
 from typing import IO
 from urllib.parse import quote
 
+from hraft import limits
 from hraft.errors import LogCorrupted
 from hraft.raft.types import Snapshot
 from hraft.storage.files import FileSystem, sync, sync_directory, write_all
@@ -117,6 +119,7 @@ class BackupDirectory:
 # --- reading ----------------------------------------------------------------------------------------
 
 
+_HEADER_START = b'{"format":'
 _GZIP = b"\x1f\x8b"
 #: The first bytes of files that are not read -> what they are, and the way out.
 _FOREIGN = {
@@ -155,7 +158,24 @@ def copy_original(source: BufferedReader | GzipFile, target: IO[bytes], name: st
         return
     if begin.startswith(BOM_UTF8):
         source.read(len(BOM_UTF8))
-    for line in source:
+    header = _read_header(source, name)
+    for line in chain([header], source):
         kept = line.rstrip(b"\r\n")
         if kept:
             target.write(kept + b"\n")
+
+
+def _read_header(source: BufferedReader | GzipFile, name: str) -> bytes:
+    """Return the first line that is not empty, or no bytes if there is none. Raises LogCorrupted if it cannot be a header.
+
+    A wrong file may be larger than the memory and have no line ends, so it must be refused before its lines are copied.
+    """
+    way_out = "pass a file that `hraft backup` wrote"
+    while line := source.readline(limits.ENTRY_BYTES):
+        if len(line) == limits.ENTRY_BYTES and not line.endswith(b"\n"):
+            raise LogCorrupted(f"{name}: line 1 has no end within {limits.ENTRY_BYTES} bytes; {way_out}")
+        if line.startswith(_HEADER_START):
+            return line
+        if line.rstrip(b"\r\n"):
+            raise LogCorrupted(f"{name}: line 1 is not the header of a snapshot; {way_out}")
+    return b""

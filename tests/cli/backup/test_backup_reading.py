@@ -1,13 +1,17 @@
 """`hraft export --from-backup`, which has no client here."""
 
 import gzip
+import io
 import json
 import tracemalloc
 
 import pytest
 
+from hraft import limits
+from hraft.errors import LogCorrupted
 from hraft.kv.snapshot import decode_prefix
 from hraft.raft.types import Configuration, Snapshot
+from hraft.storage.backup import copy_original
 from hraft.storage.snapshots import encode
 from tests.cli.cli_doubles import run
 
@@ -51,6 +55,16 @@ def test_damage_is_refused_before_anything_is_printed(reason):
     result, printed = export(DAMAGED[reason])
     assert (1, "") == (result.exit_code, printed)
     assert reason in result.stderr
+
+
+@pytest.mark.parametrize("start", [b"", b"\n", b"a short line\n", b'{"format":1,'])
+def test_a_huge_wrong_file_is_refused_before_it_is_read_completely(start):
+    """A line without an end would otherwise be read into memory as a whole."""
+    size_bytes = 2 * limits.ENTRY_BYTES
+    source = gzip.GzipFile(fileobj=io.BytesIO(gzip.compress(start + b"x" * size_bytes, compresslevel=1)))
+    with pytest.raises(LogCorrupted, match=r"wrong\.gz: line 1 .*`hraft backup`"):
+        copy_original(source, io.BytesIO(), "wrong.gz")
+    assert source.tell() < size_bytes
 
 
 @pytest.mark.parametrize("revision", ["4", "6"])
