@@ -423,9 +423,9 @@ class EtcdService:
 
         return Call(ask)
 
-    def unhealthy_reason(self, excluded: Container[str] = ()) -> str:
+    def unhealthy_reason(self, excluded: Container[str] = (), needs_leader: bool = True) -> str:
         """Return why clients should not use this node, or an empty string. Alarms whose names are in `excluded` do not count."""
-        leader_id = self._node.leader_id
+        leader_id = self._node.leader_id or (None if needs_leader else self._node.node_id)
         if leader_id is None or self._node.removal is not None:
             return "RAFT NO LEADER"
         if self._node._pause.reason:

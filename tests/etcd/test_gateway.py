@@ -475,6 +475,18 @@ class HealthTests(EtcdTestCase):
         self.node.known_leader = None
         self.assertEqual((503, "RAFT NO LEADER"), self.health())
 
+    def test_a_serializable_check_needs_no_leader(self) -> None:
+        """Helm charts use this address as a liveness probe, which must not restart the nodes during an election."""
+        self.node.leads, self.node.known_leader = False, None
+        self.assertEqual((200, ""), self.health("?serializable=true"))
+        self.assertEqual((503, "RAFT NO LEADER"), self.health("?serializable=false"))
+
+    def test_a_serializable_check_fails_for_an_alarm(self) -> None:
+        self.node.leads, self.node.known_leader = False, None
+        self.node.alarms.activate(Alarm(DISK_FULL, ("node0",), "5 MiB are free"))
+        self.assertEqual((503, "ALARM NOSPACE"), self.health("?serializable=true"))
+        self.assertEqual((200, ""), self.health("?exclude=NOSPACE&serializable=true"))
+
 
 class ErrorTests(EtcdTestCase):
     """Patroni stops PostgreSQL on most errors, but retries those with code 14."""

@@ -25,6 +25,9 @@ _ALL: Final = QueryParameters((_VERBOSE, _EXCLUDE))
 _ONE: Final = QueryParameters((_VERBOSE,))
 #: The names of etcd's checks, and what answers them here.
 _ETCD_NAMES: Final = {"linearizable_read": ("quorum",), "serializable_read": ("running", "ping"), "data_corruption": ("state",)}
+#: The checks that are ignored if a probe excludes one of etcd's checks. Three checks fail while there is no leader. No check
+#: fails because the node is a learner.
+_ETCD_EXCLUSIONS: Final = {**_ETCD_NAMES, "linearizable_read": ("leader", "quorum", "applied"), "non_learner": ()}
 _HEADERS: Final = headers_of(TEXT)
 
 
@@ -55,7 +58,16 @@ class HealthApi:
     @app.route("/readyz/<check>", methods=["GET"])
     @_declared("One check of /readyz", _ONE, ("not_found",))
     def readyz_check(self, request: Request, check: bytes) -> Plan[Response]:
+        if check == b"non_learner":
+            return _one_check(request, check, _non_learner)
         return _one_check(request, check, lambda node: node.readiness())
+
+
+def _non_learner(node: NodeService) -> tuple[Check, ...]:
+    """Return etcd's check `non_learner`. It is not part of /readyz, because a learner of hraft serves clients."""
+    if node.node_id in node.status().configuration.voters:
+        return (Check("non_learner", True),)
+    return (Check("non_learner", False, "this node is not a voter"),)
 
 
 def _all_checks(request: Request, checks_of: Callable[[NodeService], tuple[Check, ...]]) -> Plan[Response]:
@@ -85,8 +97,11 @@ def health_response(path: bytes, checks: Iterable[Check], is_verbose: bool, excl
     Unknown names in `excluded` only cause a warning, because the same probe may be used with several releases.
     """
     by_name = {check.name: check for check in checks}
-    unknown = sorted(set(excluded) - set(by_name))
-    counted = [check for name, check in by_name.items() if name not in excluded]
+    unknown = sorted(set(excluded) - set(by_name) - set(_ETCD_EXCLUSIONS))
+    ignored = set(excluded)
+    for name in excluded:
+        ignored.update(_ETCD_EXCLUSIONS.get(name, ()))
+    counted = [check for name, check in by_name.items() if name not in ignored]
     is_well = all(check.is_ok for check in counted)
     if is_well and not is_verbose:
         return Response(200, _HEADERS, b"ok\n")

@@ -11,6 +11,7 @@ from hraft.auth.logins import Logins
 from hraft.errors import DiskFull, NodeRemoved
 from hraft.http.site import HttpSite
 from hraft.node.health import STATE_DIFFERS, Alarm, Check
+from hraft.raft.types import Configuration
 from hraft.server.bootstrap import Bootstrap, DiscoveryReply
 from hraft.web.guard import Guard, Hosts
 from hraft.web.startup import StartupApi
@@ -29,6 +30,27 @@ class HealthTests(WireTestCase):
         self.assertEqual([503, 200, 200], [self.ask("GET", f"/readyz/{name}").status for name in names])
         self.node.checks = (Check("ping", True),)
         self.assertEqual(200, self.ask("GET", "/livez/serializable_read").status)
+
+    def test_excluding_linearizable_read_ignores_the_checks_that_need_a_leader(self) -> None:
+        without_leader = (Check("leader", False), Check("quorum", False), Check("applied", False))
+        self.node.checks = (*without_leader, Check("disk", True))
+        self.assertEqual(200, self.ask("GET", "/readyz?exclude=linearizable_read").status)
+        self.node.checks = (*without_leader, Check("disk", False))
+        self.assertEqual(503, self.ask("GET", "/readyz?exclude=linearizable_read").status)
+
+    def test_the_other_checks_of_etcd_can_be_excluded_without_a_warning(self) -> None:
+        self.node.checks = (Check("running", True), Check("state", False))
+        reply = self.ask("GET", "/readyz?verbose&exclude=data_corruption,serializable_read,non_learner")
+        self.assertEqual(b"[+] running excluded: ok\n[+] state excluded: ok\nreadyz check passed\n", reply.body)
+
+    def test_non_learner_passes_only_on_a_voter(self) -> None:
+        self.node.checks = WELL
+        self.assertEqual(200, self.ask("GET", "/readyz/non_learner").status)
+        self.node.configuration = Configuration(voters={"node1": "host1:12001"}, learners={"node0": "host0:12000"})
+        reply = self.ask("GET", "/readyz/non_learner")
+        self.assertEqual(503, reply.status)
+        self.assertIn(b"[-] non_learner failed: this node is not a voter\n", reply.body)
+        self.assertEqual(200, self.ask("GET", "/readyz").status)
 
     def test_a_healthy_node_passes_all_checks(self) -> None:
         """Two letters, which is what Kubernetes' own servers say."""
