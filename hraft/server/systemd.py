@@ -12,12 +12,16 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 
+from hraft.errors import printable
+
 #: How often the state of the node is checked.
 LOOK_SECONDS = 0.5
 #: While a node waits for the other nodes, each check extends systemd's startup timeout by this time.
 MORE_TIME_SECONDS = 30
 
 _MICROSECONDS = 1_000_000
+#: systemd ignores a notification of more than 4,096 bytes.
+_REASON_BYTES = 4000
 
 _log = Logger()
 
@@ -79,6 +83,12 @@ class Supervision(Service):
             call.stop()
         self._calls.clear()
         self._notify.send("STOPPING=1\nSTATUS=stopping")
+
+    def report_exit(self, reason: str) -> None:
+        """Send the reason why the node ends its own process. `systemctl status` keeps showing it afterwards."""
+        line = printable(" ".join(reason.split()))
+        shortened = line.encode("utf-8", "backslashreplace")[:_REASON_BYTES].decode("utf-8", "ignore")
+        self._notify.send(f"STATUS=stopped: {shortened}")
 
     def _repeat(self, function: Callable[[], None], interval_seconds: float) -> None:
         call = LoopingCall(function)

@@ -91,6 +91,16 @@ class NotificationTests(SynchronousTestCase):
         self.assertEqual("STOPPING=1\nSTATUS=stopping", self.letters.read[-1])
         self.assertEqual([], self.clock.getDelayedCalls())
 
+    def test_the_reason_for_an_exit_is_one_line(self) -> None:
+        """systemd reads each further line as a separate notification."""
+        self.begin().report_exit("the disk failed\nREADY=1")
+        self.assertEqual("STATUS=stopped: the disk failed READY=1", self.letters.read[-1])
+
+    def test_the_reason_for_an_exit_fits_into_a_notification(self) -> None:
+        """systemd ignores a notification of more than 4,096 bytes, and a status that is not UTF-8."""
+        self.begin().report_exit("\udcff" + "\U0001f511" * 5000)
+        self.assertLess(len(self.letters.read[-1].encode()), 4096)
+
 
 @needs_linux
 class EnvironmentTests(SynchronousTestCase):

@@ -76,6 +76,19 @@ def test_both_ports_are_opened_at_the_start() -> None:
     assert ("127.0.0.1:12000", "127.0.0.1:11000") == (service.node.node_id, service.node.http_address)
 
 
+def test_a_node_that_stops_itself_sends_the_reason_to_systemd_first(monkeypatch: pytest.MonkeyPatch) -> None:
+    """`systemctl status` keeps showing the last status after the process has ended."""
+    events: list[str] = []
+    monkeypatch.setenv("NOTIFY_SOCKET", "@unused")
+    monkeypatch.setattr("hraft.server.systemd.NotifySocket", lambda _: SimpleNamespace(send=events.append))
+    monkeypatch.setattr("hraft.server.tap.end_at_once", lambda *_: events.append("exit"))
+    with patch("hraft.server.tap.HraftService") as service_class:
+        made(MemoryReactorClock(), "--inmem")
+    halt = service_class.call_args.kwargs["halt"]
+    halt("a save failed")
+    assert ["STATUS=stopped: a save failed", "exit"] == events
+
+
 def test_free_ports_are_advertised() -> None:
     """With port 0, other nodes and clients get the port that the node listens on, and its id contains it."""
     options = Options()
