@@ -30,7 +30,7 @@ def member(name: str, **changes: Any) -> Member:
 
 def status(name: str, **changes: Any) -> dict[str, Any]:
     told = {
-        "me": {"id": name, "address": "x:1"},
+        "me": {"id": name, "address": f"10.0.0.{name[1:]}:12000"},
         "leader": {"id": "n1", "address": "y:1"},
         "role": "leader" if name == "n1" else "follower",
         "term": 4,

@@ -18,6 +18,7 @@ from hraft.cli.operating.doctor.directory import findings_of_directory
 from hraft.cli.operating.doctor.findings import Finding, Level
 from hraft.cli.operating.doctor.looks import Login, Look, _numbers, look_at_all
 from hraft.cli.operating.doctor.machines import findings_of_machines
+from hraft.cli.operating.doctor.split_brain import findings_of_split_brain
 from hraft.client.results import ClusterView
 from hraft.client.twisted_client import TwistedClient
 from hraft.client.wire.messages import Response
@@ -45,7 +46,7 @@ class ClusterTests(TestCase):
     """By what nodes say of themselves and of each other."""
 
     def found(self, *looks: Look) -> list[tuple[Level, str, str]]:
-        return bad(findings_of_cluster(looks))
+        return bad([*findings_of_cluster(looks), *findings_of_split_brain(looks)])
 
     def whole(self, *, of: str = "n2", **changes: Any) -> list[tuple[Level, str, str]]:
         """In a cluster that is well but for one thing that one node says."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 
 import pytest
 
@@ -35,7 +36,8 @@ class OneAddress(Nodes):
 
 def doctor(client):
     result, out = run(client, "doctor", "--ignore", "clock", "--ignore", "encryption", "--ignore", "users")
-    assert "quorum-lost" not in out
+    # A recovery is named only with its condition, and only if the nodes that respond have no quorum.
+    assert ("quorum-lost" in out) == ("on their own machines" in out) == ("only if a majority is lost forever" in out)
     return result.exit_code, out
 
 
@@ -90,4 +92,5 @@ def test_two_clusters_behind_one_address():
     result, out = run(OneAddress(*behind), "status", is_terminal=True)
     assert (3, True, False) == (result.exit_code, "lead to 2 clusters: c1, c2" in result.stderr, "online" in out)
     code, out = doctor(OneAddress(*behind))
-    assert (2, True) == (code, "2 clusters: c1 (n1, n2), c2 (n3)" in out)
+    assert (2, True) == (code, "the nodes belong to 2 clusters" in out)
+    assert re.search(r"A: serves; nodes n1, n2; .* id c1\n", out)

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 from hraft.cli.operating.doctor.findings import ADVICE_FOR_CONNECTIONS, Finding, Level
-from hraft.cli.operating.doctor.looks import Login, Look, of_main_cluster
+from hraft.cli.operating.doctor.looks import Login, Look, of_main_cluster, to_check
+from hraft.cli.operating.doctor.split_brain import advice_in_split_brain
 from hraft.cli.operating.unreached_members import has_quorum, is_online
 from hraft.client.results import ClusterView
 from hraft.errors import BadAddress
@@ -22,18 +24,24 @@ _ADVICE_FOR_FULL_DISK: Final = "its disk is full, so it may be unable to store n
 
 def findings_of_cluster(looks: Sequence[Look]) -> list[Finding]:
     """Return the results of all checks, causes before consequences."""
-    # The state of a removed node is outdated, and would report a lost quorum.
-    there = [look for look in looks if look.status and look.removed_index is None]
-    findings = list(_reached(looks))
+    # In a split brain, this replaces the advice to start, stop or replace a node.
+    caution = advice_in_split_brain(looks)
+    findings = list(_reached(to_check(looks), caution))
+    # Nodes of other clusters do not count, even if they have the name of a member.
+    there = of_main_cluster(looks)
     if there:
-        findings += _identity(there)
-        # Nodes of other clusters do not count, even if they have the name of a member.
-        there = of_main_cluster(there)
         view = _best_view(there)
-        for part in (_leader, _progress, _alarms, _users, _versions):
-            findings += part(there)
-        findings += [*_quorum(there, view), *_members(view)]
+        findings += _with_advice(_leader(there), caution)
+        findings += [*_progress(there), *_alarms(there, caution), *_users(there), *_versions(there)]
+        findings += _with_advice(_quorum(there, view), caution)
+        findings += _members(view)
     return findings
+
+
+def _with_advice(findings: Iterator[Finding], advice: str) -> Iterator[Finding]:
+    """Replace the advice of these findings, unless the new advice is empty."""
+    for finding in findings:
+        yield replace(finding, advice=advice) if advice and finding.advice else finding
 
 
 def _best_view(there: Sequence[Look]) -> ClusterView:
@@ -42,7 +50,7 @@ def _best_view(there: Sequence[Look]) -> ClusterView:
     return views[0]
 
 
-def _reached(looks: Sequence[Look]) -> Iterator[Finding]:
+def _reached(looks: Sequence[Look], caution: str) -> Iterator[Finding]:
     for look in looks:
         if look.is_refusal:
             advice = "pass credentials with --user, --password-file or --token-file"
@@ -51,7 +59,7 @@ def _reached(looks: Sequence[Look]) -> Iterator[Finding]:
             seen = f"online, but not checked, because this command cannot reach it: {look.error}"
             yield Finding(Level.OK, "reachable", look.name, seen=seen)
         elif look.error:
-            yield Finding(Level.PROBLEM, "reachable", look.name, seen=look.error, advice=_advice_for(look.error))
+            yield Finding(Level.PROBLEM, "reachable", look.name, seen=look.error, advice=_advice_for(look.error, caution))
         elif look.removed_index is not None:
             advice = "stop it, or pass the address of a current member: docs/membership.md#members"
             seen = f"it was removed from the cluster at index {look.removed_index}"
@@ -60,7 +68,7 @@ def _reached(looks: Sequence[Look]) -> Iterator[Finding]:
             yield Finding(Level.OK, "reachable", look.name, seen=f"responds at {look.url}")
 
 
-def _advice_for(error: str) -> str:
+def _advice_for(error: str, caution: str) -> str:
     """Return what to do about a failed connection."""
     if "connections is reached" in error:
         return ADVICE_FOR_CONNECTIONS
@@ -70,22 +78,7 @@ def _advice_for(error: str) -> str:
         return renewal_advice(AUTHORITY_WORDS if "authority's certificate" in error else "the certificate")
     if "certificate" in error or "TLS" in error:
         return "check --cacert, --cert and --key, and those of the node: docs/security.md#when-it-does-not-work"
-    return "check its log; start it if it is not running, and check firewalls for its ports"
-
-
-def _identity(there: Sequence[Look]) -> Iterator[Finding]:
-    clusters = sorted({look.status["cluster_id"] for look in there})
-    if len(clusters) > 1:
-        names = {cluster: ", ".join(look.name for look in there if look.status["cluster_id"] == cluster) for cluster in clusters}
-        seen = f"the nodes belong to {len(clusters)} clusters: {', '.join(f'{each} ({names[each]})' for each in clusters)}"
-        yield Finding(
-            Level.PROBLEM,
-            "cluster",
-            "all",
-            seen=seen,
-            advice="pass only endpoints of one cluster; check the nodes of a load balancer, "
-            "and --join and the data directory of each",
-        )
+    return caution or "check its log; start it if it is not running, and check firewalls for its ports"
 
 
 def _leader(there: Sequence[Look]) -> Iterator[Finding]:
@@ -172,7 +165,7 @@ def _quorum(there: Sequence[Look], view: ClusterView) -> Iterator[Finding]:
         # The nodes that respond may be a minority that is cut off, like this command.
         advice = (
             "check the other voters on their own machines, since they may have a quorum without this node, and start them: "
-            "docs/errors.md#hraftnoleader"
+            "docs/errors.md#hraftnoleader; only if a majority is lost forever, use `hraft recover`: docs/recovery.md#quorum-lost"
         )
         yield Finding(Level.PROBLEM, "quorum", "all", seen=seen, advice=advice)
     elif len(voters) == 1:
@@ -209,13 +202,18 @@ def _members(view: ClusterView) -> Iterator[Finding]:
         yield Finding(Level.OK, "address", "all", seen=seen)
 
 
-def _alarms(there: Sequence[Look]) -> Iterator[Finding]:
+def _alarms(there: Sequence[Look], caution: str) -> Iterator[Finding]:
+    alarms = [alarm for look in there for alarm in look.status.get("alarms") or ()]
+    # Each member raises `split_brain` for itself, but it is one problem.
+    in_split_brain = sorted({name for alarm in alarms if alarm["kind"] == "split_brain" for name in alarm["members"]})
     told: dict[tuple[str, str], Any] = {}
-    for look in there:
-        for alarm in look.status.get("alarms") or ():
-            told.setdefault((alarm["kind"], ", ".join(alarm["members"])), alarm)
+    for alarm in alarms:
+        names = in_split_brain if alarm["kind"] == "split_brain" else alarm["members"]
+        told.setdefault((alarm["kind"], ", ".join(names)), alarm)
     for (kind, members), alarm in told.items():
         advice = f"{alarm['advice']} (docs/errors.md#{kind})"
+        if caution and kind in ("split_brain", "foreign_member"):
+            advice = caution
         yield Finding(Level.PROBLEM, "alarm", members, seen=f"{kind}: {alarm['detail']}", advice=advice)
 
 

@@ -12,9 +12,10 @@ import click
 from hraft.cli.operating.doctor.cluster import findings_of_cluster
 from hraft.cli.operating.doctor.directory import findings_of_directory
 from hraft.cli.operating.doctor.findings import Finding, Level, fields_of, worst
-from hraft.cli.operating.doctor.looks import look_at_all
+from hraft.cli.operating.doctor.looks import look_at_all, to_check
 from hraft.cli.operating.doctor.machines import findings_of_machines
 from hraft.cli.operating.doctor.report import report_of, save_report
+from hraft.cli.operating.doctor.split_brain import findings_of_split_brain
 from hraft.cli.printing import shown
 from hraft.cli.reactor import run_in_reactor
 from hraft.cli.session import Session, pass_session
@@ -48,6 +49,9 @@ def doctor(session: Session, directories: tuple[str, ...], quiet: bool, ignored:
     The address of one member is enough. Through a load balancer or a port forward, the quorum is taken from the leader. A member
     that only this command cannot reach is skipped with a note.
 
+    If the nodes see another cluster (split brain), the command prints a line for each cluster, and the commands that keep one of
+    them. It sends credentials to the other cluster only if both come from the same data.
+
     With `--dir`, the command checks the permissions, the file system and the free space of a data directory. If no node uses the
     directory, it also verifies all files.
     """
@@ -72,12 +76,20 @@ def doctor(session: Session, directories: tuple[str, ...], quiet: bool, ignored:
 
 async def _of_cluster(client: Client, session: Session, is_saved: bool) -> tuple[list[Finding], dict[str, dict[str, Any]]]:
     looks = await look_at_all(client, session.caller, session.endpoints, time.time)
-    findings = [*findings_of_cluster(looks), *findings_of_machines(looks, session.credentials is not None, time.time)]
-    return findings, await report_of(client, looks) if is_saved else {}
+    checked = to_check(looks)
+    findings = [
+        *findings_of_cluster(looks),
+        *findings_of_machines(checked, session.credentials is not None, time.time),
+        # It comes last, so that it stays on the screen.
+        *findings_of_split_brain(looks),
+    ]
+    return findings, await report_of(client, checked) if is_saved else {}
 
 
 def _accepted(finding: Finding) -> Finding:
-    return finding if finding.level is Level.OK else replace(finding, level=Level.OK, seen=f"{finding.seen} (ignored)", advice="")
+    if finding.level is Level.OK:
+        return finding
+    return replace(finding, level=Level.OK, seen=f"{finding.seen} (ignored)", advice="", more_advice=())
 
 
 def _say(session: Session, finding: Finding) -> None:
@@ -86,8 +98,12 @@ def _say(session: Session, finding: Finding) -> None:
         return
     # The text comes from other nodes, so escape terminal control characters.
     session.printing.line(f"{_WORDS[finding.level]:8} {finding.check}, {shown(f'{finding.subject}: {finding.seen}'.encode())}")
-    if finding.advice:
-        session.printing.line(f"{'':8} -> {shown(finding.advice.encode())}")
+    for line in finding.more_seen:
+        session.printing.line(f"{'':8} {shown(line.encode())}")
+    for line in filter(None, (finding.advice, *finding.more_advice)):
+        # An indented line is a step of the advice above it.
+        arrow = "" if line.startswith(" ") else "->"
+        session.printing.line(f"{'':8} {arrow:2} {shown(line.encode())}")
 
 
 def _sum(findings: list[Finding]) -> str:

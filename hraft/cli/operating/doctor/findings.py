@@ -21,7 +21,10 @@ class Level(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """The result of one check. `subject` is the node or the place; `advice` is empty if there is nothing to do."""
+    """The result of one check. `subject` is the node or the place; `advice` is empty if there is nothing to do.
+
+    `more_seen` and `more_advice` are further lines of `seen` and `advice`.
+    """
 
     level: Level
     check: str
@@ -29,6 +32,8 @@ class Finding:
     _: KW_ONLY
     seen: str
     advice: str = ""
+    more_seen: tuple[str, ...] = ()
+    more_advice: tuple[str, ...] = ()
 
 
 def worst(findings: Iterable[Finding]) -> Level:
@@ -36,5 +41,7 @@ def worst(findings: Iterable[Finding]) -> Level:
 
 
 def fields_of(finding: Finding) -> dict[str, str]:
-    fields = {"check": finding.check, "subject": finding.subject, "seen": finding.seen, "advice": finding.advice}
-    return {"level": finding.level.name.lower(), **fields}
+    seen = "\n".join([finding.seen, *finding.more_seen])
+    advice = "\n".join([finding.advice, *finding.more_advice])
+    level = finding.level.name.lower()
+    return {"level": level, "check": finding.check, "subject": finding.subject, "seen": seen, "advice": advice}

@@ -1,29 +1,37 @@
-"""Asks each node for its status, its metrics and its users."""
+"""Asks each node for its status, its metrics and its users, and finds the nodes of other clusters."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, field, replace
 from email.utils import parsedate_to_datetime
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from twisted.internet.defer import Deferred, DeferredList
 
+from hraft.cli.operating.claims import Claim, claim_at, claim_without_login, read_claim, read_without_login
 from hraft.cli.operating.unreached_members import indirect, is_online, responses_behind, statuses_behind, with_contacts
 from hraft.client.client import Client
-from hraft.client.errors import ClientError, Forbidden, LoginNeeded
-from hraft.client.results import ClusterView
+from hraft.client.errors import ClientError, Forbidden, LoginNeeded, Refused
+from hraft.client.results import ClusterView, Member
 from hraft.client.routing.caller import Caller
+from hraft.client.routing.clusters import has_same_ids
 from hraft.client.routing.urls import parse_endpoint
 from hraft.client.wire.encoding import read_cluster, read_object
 from hraft.client.wire.messages import Response
+from hraft.errors import BadAddress
+from hraft.http.messages import cluster_name
 from hraft.net.addresses import url_of
 
 #: A metric without labels, or about certificates. The others are not needed here.
 _METRIC = re.compile(r"^(\w+|hraft_certificate_\w+\{.*\}) (-?[0-9]+(?:\.[0-9]+)?(?:e[+-][0-9]+)?)$", re.MULTILINE)
 #: The name of the node that has sent the metrics.
 _SENDER = re.compile(r'^hraft_build_info\{.*\bnode="([^"\\]*)"', re.MULTILINE)
+#: How often addresses are followed: to the members, to the other cluster that they see, to its members, and once more.
+_ROUNDS_COUNT: Final = 4
+#: The most addresses of other clusters that are taken from one node.
+_OTHER_ADDRESSES_COUNT: Final = 32
 
 
 class Login(NamedTuple):
@@ -41,7 +49,8 @@ class Look:
     `clock_ahead_seconds` is the difference between its wall clock and the local one, or None if unknown. `view` is the cluster as
     this node reports it. `logins` has the users who can log in there. It is None if authentication is off, or if only an
     admin may see them. `is_online`: the leader has contact with a member that this command cannot reach. `is_shared`: several
-    nodes respond at `url`.
+    nodes respond at `url`. `is_endpoint`: `url` is from the command line. `is_anonymous`: the node must not get credentials.
+    A node that refuses to return its status may still have a `claim`.
     """
 
     name: str
@@ -55,6 +64,31 @@ class Look:
     logins: dict[str, Login] | None = None
     is_online: bool = False
     is_shared: bool = False
+    claim: Claim | None = None
+    is_endpoint: bool = True
+    is_anonymous: bool = False
+
+    @property
+    def cluster(self) -> str | None:
+        """The name of the node's cluster, as in the header X-Hraft-Cluster; None if it is unknown."""
+        if self.status:
+            return cluster_name(self.status["cluster_id"]).decode()
+        return None if self.claim is None else self.claim.cluster
+
+    @property
+    def has_leader(self) -> bool | None:
+        """Whether the node has a leader; None if that is unknown."""
+        # The claim comes first, because the status may still name a leader that has just stopped.
+        if self.claim is not None and self.claim.has_leader is not None:
+            return self.claim.has_leader
+        return bool(self.status["leader"]["id"]) if self.status else None
+
+    @property
+    def sole_voter_life(self) -> str:
+        """The id of the node's process if the node is the only voter of its cluster; otherwise empty."""
+        if self.claim is not None and self.claim.is_voter and self.claim.voters_count == 1:
+            return self.claim.life
+        return ""
 
     @property
     def removed_index(self) -> int | None:
@@ -64,33 +98,123 @@ class Look:
 
 
 async def look_at_all(client: Client, caller: Caller, endpoints: str, wall: Callable[[], float]) -> list[Look]:
-    """Request the state of the given endpoints, separated by commas, and then of all other members.
+    """Request the state of the given endpoints, separated by commas, of all other members, and of the clusters that they see.
 
     `wall` returns the wall clock time. Errors of a node are part of the result. Raises BadAddress for an invalid endpoint.
     """
-    named = [parse_endpoint(text.strip()) for text in endpoints.split(",") if text.strip()]
-    asked = await _together(client, {url: url for url in named}, wall)
-    # Two endpoints may lead to the same node.
-    looks = list({(look.status.get("cluster_id"), look.name): look for look in await _behind(caller, asked)}.values())
-    there = [look for look in looks if look.view is not None and look.removed_index is None]
-    if not there:
+    named = list(dict.fromkeys(parse_endpoint(text.strip()) for text in endpoints.split(",") if text.strip()))
+    asked = await _together([_look(client, caller, url, url, wall) for url in named])
+    looks = _without_duplicates(await _behind(caller, asked))
+    if not of_main_cluster(looks):
         return looks
-    main = of_main_cluster(there)
-    known = {look.name for look in looks if look.status.get("cluster_id") == main[0].status["cluster_id"]}
-    members = [member for look in main if look.view is not None for member in look.view.members]
-    missing = {member.node_id: url_of(member.http_address) for member in members if member.http_address}
-    urls = {look.url for look in looks}
-    more = {node_id: url for node_id, url in missing.items() if node_id not in known and url not in urls}
-    looks += await _together(client, more, wall)
-    silent = {member.node_id for member in members} - known - missing.keys()
-    looks += [Look(node_id, "", "no member that responded has its HTTP address") for node_id in sorted(silent)]
-    return await _with_online(client, caller, looks, main[0])
+    asked_urls = set(named)
+    for _ in range(_ROUNDS_COUNT):
+        names = {url: name for url, name in _further_urls(looks).items() if url not in asked_urls}
+        asked_urls.update(names)
+        if _has_other_cluster(looks):
+            requests = [_look_with_care(client, caller, name, url, wall, asked) for url, name in names.items()]
+        else:
+            requests = [_look(client, caller, name, url, wall) for url, name in names.items()]
+        found = [replace(look, is_endpoint=False) for look in await _together(requests)]
+        looks = _without_duplicates([*looks, *found])
+        if not _has_other_cluster(looks):
+            break
+    main = of_main_cluster(looks)
+    members = _members(main)
+    with_address = {member.node_id for member in members if member.http_address} | {look.name for look in main}
+    for node_id in sorted({member.node_id for member in members} - with_address):
+        looks.append(Look(node_id, "", "no member that responded has its HTTP address", is_endpoint=False))
+    return await _with_online(client, caller, looks, main)
 
 
-def of_main_cluster(there: Sequence[Look]) -> list[Look]:
-    """Return the nodes of the cluster with the most members. A node that has lost its data may have created another one."""
-    largest = max(there, key=lambda look: 0 if look.view is None else len(look.view.members))
-    return [look for look in there if look.status["cluster_id"] == largest.status["cluster_id"]]
+def by_cluster(looks: Sequence[Look]) -> list[list[Look]]:
+    """Return the nodes of each cluster. Removed nodes are left out, because their state is outdated."""
+    clusters: dict[str, list[Look]] = {}
+    for look in looks:
+        if look.cluster is not None and look.removed_index is None:
+            clusters.setdefault(look.cluster, []).append(look)
+    groups = []
+    for nodes in clusters.values():
+        # Copies of the directory of a sole voter have the same cluster id, but each of them is a cluster.
+        copies = [look for look in nodes if look.sole_voter_life][1:]
+        groups.append([look for look in nodes if look not in copies])
+        groups += [[look] for look in copies]
+    return groups
+
+
+def of_main_cluster(looks: Sequence[Look]) -> list[Look]:
+    """Return the nodes with a status of the cluster that is checked in detail; empty if no such node has responded.
+
+    A cluster with a leader is preferred, then a cluster at the endpoints, and then the cluster with the most members.
+    """
+
+    def priority(nodes: list[Look]) -> tuple[bool, bool, int]:
+        members_count = len({member.node_id for member in _members(nodes)})
+        return any(look.has_leader for look in nodes), any(look.is_endpoint for look in nodes), members_count
+
+    groups = [[look for look in nodes if look.status and not look.is_anonymous] for nodes in by_cluster(looks)]
+    return max(filter(None, groups), key=priority, default=[])
+
+
+def to_check(looks: Sequence[Look]) -> list[Look]:
+    """Return the endpoints and the members of the main cluster. The other nodes serve only to compare the clusters."""
+    main = of_main_cluster(looks)
+    if not main:
+        return list(looks)
+    names = {member.node_id for member in _members(main)} - {look.name for look in main}
+    checked = []
+    for look in looks:
+        is_member = look.name in names and look.cluster in (None, main[0].cluster)
+        if look.is_endpoint or look in main or is_member:
+            checked.append(look)
+    return checked
+
+
+def other_urls(looks: Sequence[Look]) -> list[str]:
+    """Return the URLs at which these nodes see other clusters. An invalid address is returned as it is."""
+    urls = []
+    for look in looks:
+        if look.claim is None or look.is_anonymous or look.removed_index is not None:
+            continue
+        # The node has reached the address with its own scheme. That of `look.url` may belong to a proxy.
+        own_url = url_of(look.status.get("http_address") or look.url)
+        scheme = own_url.partition("://")[0]
+        for address in look.claim.other_addresses[:_OTHER_ADDRESSES_COUNT]:
+            try:
+                urls.append(parse_endpoint(address if "://" in address else f"{scheme}://{address}"))
+            except BadAddress:
+                urls.append(address)
+    return urls
+
+
+def _members(looks: Sequence[Look]) -> list[Member]:
+    return [member for look in looks if look.view is not None for member in look.view.members]
+
+
+def _has_other_cluster(looks: Sequence[Look]) -> bool:
+    return len(by_cluster(looks)) > 1 or bool(other_urls(looks))
+
+
+def _further_urls(looks: Sequence[Look]) -> dict[str, str]:
+    """Return the URLs of the members that have not responded yet, and of other clusters, each with a name for messages."""
+    names = {url: url for url in other_urls(looks)}
+    # The main cluster comes last, so that its names count for the addresses that two clusters list.
+    main = of_main_cluster(looks)
+    for nodes in sorted(by_cluster(looks), key=lambda nodes: main[0] in nodes):
+        known = {look.name for look in nodes}
+        for member in _members([look for look in nodes if not look.is_anonymous]):
+            if member.http_address and member.node_id not in known:
+                names[url_of(member.http_address)] = member.node_id
+    return names
+
+
+def _without_duplicates(looks: Sequence[Look]) -> list[Look]:
+    """Return the first look at each node. Two URLs may lead to the same node."""
+    unique: dict[tuple[str | None, str, str], Look] = {}
+    for look in looks:
+        process = look.url if look.cluster is None else look.sole_voter_life
+        unique.setdefault((look.cluster, look.name, process), look)
+    return list(unique.values())
 
 
 async def _behind(caller: Caller, asked: Sequence[Look]) -> list[Look]:
@@ -112,47 +236,88 @@ async def _behind(caller: Caller, asked: Sequence[Look]) -> list[Look]:
         for response in await responses_behind(caller, look.url, "/metrics", look.view):
             if sender := _SENDER.search(response.body.decode("utf-8", "replace")):
                 metrics[sender[1]] = _numbers(response)
+        claims = {}
+        for response in await responses_behind(caller, look.url, "/v1/discovery", look.view):
+            if claim := read_claim(response):
+                claims[claim.cluster, claim.node_id] = claim
         for status in statuses:
             name = status["me"]["id"]
             seen = views.get(status["cluster_id"], ClusterView(status["cluster_id"], status["term"], None, ()))
-            looks.append(Look(name, look.url, status=status, view=seen, metrics=metrics.get(name, {}), is_shared=True))
+            node = Look(name, look.url, status=status, view=seen, metrics=metrics.get(name, {}), is_shared=True)
+            looks.append(replace(node, claim=claims.get((node.cluster or "", name))))
     return looks
 
 
-async def _with_online(client: Client, caller: Caller, looks: Sequence[Look], source: Look) -> list[Look]:
-    """Ask the cluster of `source` about the members that have not responded, and mark those that its leader has contact with."""
+async def _with_online(client: Client, caller: Caller, looks: Sequence[Look], main: Sequence[Look]) -> list[Look]:
+    """Ask the main cluster about the members that have not responded, and mark those that its leader has contact with."""
+    source = main[0]
     assert source.view is not None
-    cluster_id = source.status["cluster_id"]
-    reached = {look.name for look in looks if look.status.get("cluster_id") == cluster_id}
+    reached = {look.name for look in main}
     unreached = [member.node_id for member in source.view.members if member.node_id not in reached]
     if not unreached:
         return list(looks)
     view = await with_contacts(client, caller, source.url, source.view, unreached)
     online = {member.node_id for member in view.members if member.node_id in unreached and is_online(member)}
     # The name of an endpoint that has failed is its URL, so it stays a problem.
-    return [
-        replace(look, view=view) if look.status.get("cluster_id") == cluster_id else replace(look, is_online=look.name in online)
-        for look in looks
-    ]
+    return [replace(look, view=view) if look in main else replace(look, is_online=look.name in online) for look in looks]
 
 
-async def _together(client: Client, urls: dict[str, str], wall: Callable[[], float]) -> list[Look]:
-    asked = [Deferred.fromCoroutine(_look(client, name, url, wall)) for name, url in urls.items()]
-    answers: list[tuple[bool, Look]] = await DeferredList(asked, fireOnOneErrback=True)
+async def _together(requests: Sequence[Coroutine[Any, Any, Look]]) -> list[Look]:
+    answers: list[tuple[bool, Look]] = await DeferredList(list(map(Deferred.fromCoroutine, requests)), fireOnOneErrback=True)
     return [look for _, look in answers]
 
 
-async def _look(client: Client, name: str, url: str, wall: Callable[[], float]) -> Look:
+async def _look(client: Client, caller: Caller, name: str, url: str, wall: Callable[[], float]) -> Look:
     try:
         status = await client.status(url)
         view = await client.cluster(url)
         metrics, ahead_seconds = await _metrics(client, url, wall)
         logins = await _logins(client, url) if status.get("auth") else None
         name = status["me"]["id"]
+    except Refused as error:
+        return replace(_failed(name, url, error), claim=await claim_at(caller, url))
     except (ClientError, KeyError, TypeError) as error:
-        is_refusal = isinstance(error, LoginNeeded | Forbidden)
-        return Look(name, url, " ".join(str(error).removeprefix(f"{name}: ").split()) or repr(error), is_refusal)
-    return Look(name, url, status=status, view=view, metrics=metrics, clock_ahead_seconds=ahead_seconds, logins=logins)
+        return _failed(name, url, error)
+    look = Look(name, url, status=status, view=view, metrics=metrics, clock_ahead_seconds=ahead_seconds, logins=logins)
+    claim = await claim_at(caller, url)
+    # Behind a load balancer, the claim may be that of another node.
+    if claim is not None and (claim.cluster, claim.node_id) == (look.cluster, name):
+        return replace(look, claim=claim)
+    return look
+
+
+async def _look_with_care(
+    client: Client, caller: Caller, name: str, url: str, wall: Callable[[], float], endpoints: Sequence[Look]
+) -> Look:
+    """Request the state at an address that may belong to another cluster.
+
+    The node gets credentials only if its cluster is related to that of an endpoint, and only with TLS if an endpoint has TLS.
+    """
+    try:
+        claim = await claim_without_login(caller, parse_endpoint(url))
+    except (ClientError, BadAddress) as error:
+        return _failed(name, url, error)
+    is_related = any(each.cluster is not None and has_same_ids(each.cluster, claim.cluster) for each in endpoints)
+    is_downgrade = not url.startswith("https:") and any(each.url.startswith("https:") for each in endpoints)
+    if is_related and not is_downgrade:
+        look = await _look(client, caller, name, url, wall)
+    else:
+        look = replace(await _look_without_login(caller, name, url), claim=claim, is_anonymous=True)
+    return look if look.status else replace(look, claim=claim)
+
+
+async def _look_without_login(caller: Caller, name: str, url: str) -> Look:
+    try:
+        status = read_object(await read_without_login(caller, url, "/v1/status"))
+        view = read_cluster(await read_without_login(caller, url, "/v1/cluster"))
+        return Look(status["me"]["id"], url, status=status, view=view)
+    except (ClientError, KeyError, TypeError) as error:
+        return _failed(name, url, error)
+
+
+def _failed(name: str, url: str, error: Exception) -> Look:
+    is_refusal = isinstance(error, LoginNeeded | Forbidden)
+    return Look(name, url, " ".join(str(error).removeprefix(f"{name}: ").split()) or repr(error), is_refusal)
 
 
 async def _logins(client: Client, url: str) -> dict[str, Login] | None:

@@ -24,7 +24,7 @@ async def report_of(client: Client, looks: Sequence[Look]) -> dict[str, dict[str
     """Return the responses of all nodes that respond, by node and path."""
     report: dict[str, dict[str, Any]] = {}
     for look in looks:  # Python 3.10 has no `await` in nested comprehensions.
-        if look.is_shared:
+        if look.is_shared or (look.is_anonymous and look.status):
             report[look.name] = {"/v1/status": look.status}
         elif look.status:
             report[look.name] = {path: await _response(client, look.url, path) for path in _REPORTED}

@@ -1,0 +1,295 @@
+"""The check for split brain: it compares the clusters that respond, and lists the commands that keep one of them.
+
+Clusters are *related* if they come from the same data, through a restore, a recovery or a copy of a directory. The advice never
+stops the only cluster that serves clients, and never gives up a cluster for one that has no majority.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from hraft.cli.operating.doctor.findings import Finding, Level
+from hraft.cli.operating.doctor.looks import Look, by_cluster, other_urls
+from hraft.client.results import ClusterView, Member
+from hraft.client.routing.clusters import has_same_ids
+from hraft.net.addresses import place_of, url_of
+
+_MANUAL: Final = "docs/recovery.md#two-clusters"
+_STOP: Final = "`systemctl stop hraft@main`"
+_KEEP_DIRECTORIES: Final = "data directories away, and keep them: `hraft log replay DIR` shows their keys."
+
+
+@dataclass(frozen=True, slots=True)
+class _Node:
+    name: str
+    #: The name, and also the HTTP address if another cluster has a node of the same name.
+    description: str
+    is_unreachable: bool = False
+
+
+class _Cluster:
+    """The facts about one cluster, from those of its nodes that have responded. None means that a fact is unknown."""
+
+    def __init__(self, looks: Sequence[Look]) -> None:
+        looks = list(map(_with_node_name, looks))
+        self.looks = sorted(looks, key=lambda look: (look.status.get("role") != "leader", not look.status, look.name))
+        #: The leader if it has responded, because the leader has the latest state.
+        self.source = self.looks[0]
+        self.claims = [look.claim for look in looks if look.claim is not None]
+        self.view: ClusterView | None = self.source.view
+        self.members: Sequence[Member] = () if self.view is None else self.view.members
+        self.has_leader = any(look.has_leader for look in looks)
+        self.serves = any(map(_serves, looks))
+        self.revision: int | None = self.source.status.get("revision")
+        #: These two depend on the other clusters, and are set by `_clusters`.
+        self.label = ""
+        self.nodes: list[_Node] = []
+
+    @property
+    def is_state_known(self) -> bool:
+        return any(look.has_leader is not None for look in self.looks)
+
+    @property
+    def has_majority(self) -> bool:
+        if self.has_leader or any(claim.has_majority for claim in self.claims):
+            return True
+        voters = {member.node_id for member in self.members if member.is_voter}
+        return 2 * len(voters & {look.name for look in self.looks}) > len(voters)
+
+    @property
+    def is_restored(self) -> bool | None:
+        # Not every member of a restored cluster reports the restore.
+        reports = [look.claim.is_restored if look.claim else None for look in self.looks]
+        if any(reports):
+            return True
+        if None in reports:
+            return None
+        return False
+
+    @property
+    def is_unused(self) -> bool:
+        return all(look.claim is not None and look.claim.is_used is False for look in self.looks)
+
+    def is_related(self, other: _Cluster) -> bool:
+        return has_same_ids(self.source.cluster, other.source.cluster)
+
+
+def _with_node_name(look: Look) -> Look:
+    """Return the look with the name from its claim. An endpoint that has rejected the login is otherwise named by its URL."""
+    if not look.status and look.claim is not None and look.claim.node_id:
+        return replace(look, name=look.claim.node_id)
+    return look
+
+
+def _serves(look: Look) -> bool:
+    if look.claim is not None and (look.claim.is_paused or look.claim.is_serving is False):
+        return False
+    return bool(look.has_leader)
+
+
+def findings_of_split_brain(looks: Sequence[Look]) -> list[Finding]:
+    """Return one problem with a line for each cluster, or nothing if there is only one cluster."""
+    clusters = _clusters(looks)
+    unknown = _unknown_addresses(looks, clusters)
+    if len(clusters) < 2 and not unknown:
+        return []
+    seen = f"split brain: the nodes belong to {len(clusters)} clusters"
+    if len(clusters) < 2:
+        seen = "split brain: the nodes see another cluster"
+    lines = [_line(cluster) for cluster in clusters]
+    lines += [f"{place_of(look.url)}: unknown, because this command cannot check it: {look.error}" for look in unknown]
+    advice, *more_advice = _advice(clusters)
+    return [
+        Finding(Level.PROBLEM, "cluster", "all", seen=seen, advice=advice, more_seen=tuple(lines), more_advice=tuple(more_advice))
+    ]
+
+
+def advice_in_split_brain(looks: Sequence[Look]) -> str:
+    """Return what replaces all other advice to start, stop or replace a node; empty if there is no sign of split brain.
+
+    A voter that is started can revive an outdated cluster, and a node that is stopped can be the only one that works.
+    """
+    if findings_of_split_brain(looks):
+        return "see the check `cluster` below before you start, stop or replace a node"
+    kinds = {alarm["kind"] for look in looks for alarm in look.status.get("alarms") or ()}
+    has_leader = any(look.has_leader for look in looks)
+    if "split_brain" in kinds or ("foreign_member" in kinds and not has_leader):
+        return (
+            "another cluster responds, and may be the only one that works: repeat this command with the endpoints of all "
+            f"machines before you start or stop a node: {_MANUAL}"
+        )
+    return ""
+
+
+# --- the clusters and their nodes -------------------------------------------------------------------
+
+
+def _clusters(looks: Sequence[Look]) -> list[_Cluster]:
+    """Return the clusters in an order that does not depend on the endpoints, so that a second run has the same labels."""
+    clusters = [_Cluster(group) for group in by_cluster(looks)]
+    clusters.sort(key=_order)
+    for number, cluster in enumerate(clusters):
+        cluster.label = chr(ord("A") + number) if number < 26 else str(number + 1)
+        cluster.nodes = _nodes(cluster, [other for other in clusters if other is not cluster])
+    return clusters
+
+
+def _order(cluster: _Cluster) -> tuple[bool, bool, int, str, str]:
+    source = cluster.source
+    return not cluster.serves, not cluster.has_leader, -len(cluster.members), source.status.get("cluster_id", ""), source.url
+
+
+def _nodes(cluster: _Cluster, others: Sequence[_Cluster]) -> list[_Node]:
+    """Return the nodes that have responded, and the other members unless their machine runs a node of another cluster."""
+    other_looks = [look for other in others for look in other.looks]
+    other_names = {look.name for look in other_looks}
+    nodes = {}
+    for look in cluster.looks:
+        description = f"{look.name} at {place_of(look.url)}" if look.name in other_names else look.name
+        nodes[look.name] = _Node(look.name, description)
+    taken_urls = {look.url for look in other_looks}
+    taken_addresses = {look.status["me"].get("address") for look in other_looks if look.status}
+    # If the machine of a member is down, it counts for the cluster that has a leader.
+    if not cluster.has_leader:
+        taken_addresses |= {member.raft_address for other in others if other.has_leader for member in other.members}
+    for member in cluster.members:
+        if member.raft_address in taken_addresses or url_of(member.http_address or "") in taken_urls:
+            continue
+        # The members of a cluster that gets no credentials have not been asked.
+        nodes.setdefault(member.node_id, _Node(member.node_id, member.node_id, not cluster.source.is_anonymous))
+    return [nodes[name] for name in sorted(nodes)]
+
+
+def _unknown_addresses(looks: Sequence[Look], clusters: Sequence[_Cluster]) -> list[Look]:
+    """Return the addresses at which the nodes see another cluster, if this command cannot tell which cluster that is."""
+    failed = {look.url: look for look in looks if look.cluster is None}
+    unknown = {}
+    for cluster in clusters:
+        members = [member for other in clusters if other is not cluster for member in other.members]
+        known_urls = {url_of(member.http_address) for member in members if member.http_address}
+        for url in other_urls(cluster.looks):
+            if url in failed and url not in known_urls:
+                unknown[url] = failed[url]
+    return list(unknown.values())
+
+
+def _line(cluster: _Cluster) -> str:
+    leader = "none" if cluster.is_state_known and not cluster.has_leader else "unknown"
+    leaders = [look.status["leader"]["id"] for look in cluster.looks if look.has_leader and look.status]
+    if any(leaders):
+        leader = next(filter(None, leaders))
+    revision = "unknown"
+    if cluster.source.status:
+        revision = "none" if cluster.revision is None else str(cluster.revision)  # An application has no revision.
+    origin = {True: "from a restore", False: "not from a restore", None: "restore unknown"}[cluster.is_restored]
+    cluster_id = cluster.source.status.get("cluster_id", "unknown")
+    nodes = _names(cluster, marks_unreachable=True)
+    return f"{cluster.label}: {_state(cluster)}; nodes {nodes}; leader {leader}; revision {revision}; {origin}; id {cluster_id}"
+
+
+def _state(cluster: _Cluster) -> str:
+    paused = sorted(look.name for look in cluster.looks if look.claim is not None and look.claim.is_paused)
+    if cluster.serves:
+        return f"serves, but is paused on {', '.join(paused)}" if paused else "serves"
+    if not cluster.is_state_known:
+        return "state unknown"
+    if not cluster.has_majority:
+        return "has no majority"
+    if paused:
+        return "is paused"
+    return "is starting" if cluster.has_leader else "has no leader yet"
+
+
+def _names(cluster: _Cluster, marks_unreachable: bool = False) -> str:
+    names = []
+    for node in cluster.nodes:
+        is_marked = marks_unreachable and node.is_unreachable
+        names.append(f"{node.description} (unreachable)" if is_marked else node.description)
+    is_complete = cluster.view is not None or any(claim.voters_count == len(names) for claim in cluster.claims)
+    return ", ".join(names) if is_complete else f"{', '.join(names)} and others"
+
+
+# --- advice -----------------------------------------------------------------------------------------
+
+
+def _advice(clusters: Sequence[_Cluster]) -> Iterator[str]:
+    """Yield the lines of the advice. The steps of a list are indented."""
+    if len(clusters) < 2:
+        yield f"before you stop a node, repeat this command where it can reach that address, or correct --join: {_MANUAL}"
+        return
+    related = [cluster for cluster in clusters if _related_to(cluster, clusters)]
+    if len(related) < len(clusters):
+        yield (
+            "Not all clusters come from the same data. If they are meant to run, stop nothing, but correct --join or the "
+            f"endpoints, including those of a load balancer: {_MANUAL}"
+        )
+    elif sum(cluster.has_majority for cluster in clusters) > 1:
+        yield f"Keep one cluster. If one is a staging copy, stop nothing, but correct --join or the endpoints: {_MANUAL}"
+    else:
+        yield f"Keep one cluster. The nodes of the other one must not regain a majority: {_MANUAL}"
+    if related:
+        yield from _choice(related)
+    else:
+        # An unrelated cluster has other data, so it is no substitute for a cluster that has lost its majority.
+        yield from _choice([cluster for cluster in clusters if cluster.has_majority])
+    for cluster in clusters:
+        has_substitute = any(other.has_majority or not other.is_state_known for other in _related_to(cluster, clusters))
+        if cluster.is_state_known and not cluster.has_majority and not has_substitute:
+            yield (
+                f"{cluster.label} has no majority: start its missing voters to keep it. If they are lost forever, use "
+                "`hraft recover`: docs/recovery.md#quorum-lost"
+            )
+
+
+def _related_to(cluster: _Cluster, clusters: Sequence[_Cluster]) -> list[_Cluster]:
+    return [other for other in clusters if other is not cluster and other.is_related(cluster)]
+
+
+def _choice(clusters: Sequence[_Cluster]) -> Iterator[str]:
+    """Yield the steps for each cluster that can be kept without stopping the only one that works."""
+    for kept in clusters:
+        others = _related_to(kept, clusters) or [other for other in clusters if other is not kept]
+        working = [other for other in others if other.serves or not other.is_state_known]
+        if not others:
+            continue
+        if kept.serves or (kept.has_majority and not working):
+            yield f"To keep {kept.label}:"
+            for number, step in enumerate(_steps(kept, others), 1):
+                yield f"  {number}. {step}"
+        elif working and kept.is_related(working[0]):
+            yield f"{kept.label} may have writes that {working[0].label} lacks. To use its data instead, follow the manual."
+
+
+def _steps(kept: _Cluster, others: Sequence[_Cluster]) -> Iterator[str]:
+    names = " and ".join(f"{other.label} ({_names(other)})" for other in others)
+    join = f"--join {place_of(kept.source.url)}"
+    yield f"Stop all nodes of {names}: {_STOP} on each machine."
+    if any(_may_have_higher_fences(other, kept) for other in others):
+        yield (
+            f"Stop all nodes of {kept.label} ({_names(kept)}), too. Run `hraft recover DIR NEW` on {kept.source.name}, and start "
+            "that node with NEW. Without this step, fencing tokens would fall."
+        )
+        yield f"On all other nodes of both clusters, move the {_KEEP_DIRECTORIES}"
+        yield f"Start those nodes with empty directories and {join}."
+        return
+    yield f"Move their {_KEEP_DIRECTORIES}"
+    lost_members = {member.node_id for member in kept.members} - {look.name for look in kept.looks}
+    replaced = sorted(lost_members & {node.name for other in others for node in other.nodes})
+    if replaced:
+        commands = (shlex.join(["hraft", "-e", kept.source.url, "members", "replace", name]) for name in replaced)
+        yield f"Run {' and '.join(f'`{command}`' for command in commands)}."
+    yield f"Start them with empty directories and {join}."
+
+
+def _may_have_higher_fences(dropped: _Cluster, kept: _Cluster) -> bool:
+    """Return whether the dropped cluster may have given out higher fencing tokens than the kept one will give out next."""
+    if not dropped.is_related(kept) or dropped.is_unused:
+        return False
+    if dropped.is_restored and kept.is_restored is False:
+        return True
+    if dropped.revision is None or kept.revision is None:
+        return dropped.is_restored is not False
+    return dropped.revision > kept.revision

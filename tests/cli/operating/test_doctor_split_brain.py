@@ -1,0 +1,256 @@
+"""`hraft doctor` finds and compares the clusters of a split brain, and never advises to stop the only one that works."""
+
+from __future__ import annotations
+
+import copy
+import json
+
+import pytest
+from msgspec.structs import replace
+
+from tests.cli.cli_doubles import run
+from tests.support.split_brain_doubles import ORIGINAL, RESTORED, RESTORED_REVISION, UNRELATED, Machines, address_of, alarm
+
+NEW_FIELDS = ("is_restored", "is_used", "is_paused", "has_majority", "other_addresses")
+
+
+def doctor(machines, names, *options, scheme="http", is_json=False):
+    endpoints = ",".join(f"{scheme}://{address_of(name)}" for name in names.split())
+    ignored = ("--ignore", "encryption", "--ignore", "users")
+    return run(machines, "doctor", "-q", "--endpoints", endpoints, *ignored, *options, is_json=is_json)[1]
+
+
+def line_of(label, out):
+    [line] = [line.strip() for line in out.splitlines() if line.strip().startswith(f"{label}: ")]
+    return line
+
+
+def steps_to_keep(label, out):
+    return out.partition(f"-> To keep {label}")[2].partition("->")[0]
+
+
+def both_paused():
+    """n0 was recovered while n1 and n2 were cut off, and n3 has joined it."""
+    machines = Machines()
+    machines.add(ORIGINAL, "n1 n2", members="n0 n1 n2", sees="n0", is_paused=True)
+    machines.add(RESTORED, "n0 n3", sees="n1 n2", is_paused=True)
+    return machines
+
+
+def remains_beside_a_restore():
+    """A backup was restored on n1. n0 has returned with its old directory, and n2 is down."""
+    machines = Machines()
+    [old] = machines.add(ORIGINAL, "n0", members="n0 n1 n2", sees="n1", has_leader=False)
+    old.status["alarms"].append(alarm("foreign_member", "n1", "a node of another cluster responds at the address of n1"))
+    [restored] = machines.add(RESTORED, "n1", sees="n0")
+    restored.status["alarms"] = []
+    return machines
+
+
+@pytest.mark.parametrize("endpoints", ["n0", "n1", "n3", "n3 n2", "n0 n1 n2"])
+def test_each_cluster_has_the_same_line_through_any_endpoints(endpoints):
+    out = doctor(both_paused(), endpoints)
+    assert f"A: is paused; nodes n1, n2; leader n1; revision 9; not from a restore; id {ORIGINAL}" == line_of("A", out)
+    expected = f"B: is paused; nodes n0, n3; leader n0; revision {RESTORED_REVISION}; from a restore; id {RESTORED}"
+    assert expected == line_of("B", out)
+
+
+def test_keeping_the_restored_cluster_stops_only_the_nodes_of_the_original():
+    """The original cluster still lists n0 as a member."""
+    steps = steps_to_keep("B", doctor(both_paused(), "n1"))
+    assert "Stop all nodes of A (n1, n2): `systemctl stop hraft@main`" in steps
+    assert "`hraft log replay DIR`" in steps
+    assert "--join 10.0.0.0:11000" in steps
+    assert "members replace" not in steps
+    assert "hraft recover" not in steps
+
+
+def test_keeping_the_original_cluster_needs_a_recovery_after_the_restored_nodes_have_stopped():
+    out = doctor(both_paused(), "n1")
+    steps = steps_to_keep("A", out)
+    assert steps.index("Stop all nodes of B (n0, n3)") < steps.index("`hraft recover DIR NEW` on n1")
+    assert "fencing tokens" in steps
+    assert "docs/recovery.md#two-clusters" in out
+
+
+def test_keeping_the_earlier_of_two_restores_needs_a_recovery():
+    machines = Machines()
+    machines.add(RESTORED, "n0", sees="n1", is_paused=True)
+    [later] = machines.add("a" * 16 + "3" * 16, "n1", sees="n0", is_paused=True, revision=RESTORED_REVISION + 1000)
+    later.claim["is_restored"] = True
+    out = doctor(machines, "n0")
+    assert "hraft recover" in steps_to_keep("A", out)
+    assert "hraft recover" not in steps_to_keep("B", out)
+
+
+def test_a_member_whose_node_has_an_unused_restore_is_replaced():
+    machines = Machines()
+    machines.add(ORIGINAL, "n1 n2", members="n0 n1 n2", sees="n0")
+    [restored] = machines.add(RESTORED, "n0")
+    restored.claim["is_used"] = False
+    steps = steps_to_keep("A", doctor(machines, "n1"))
+    assert steps.index("`hraft -e http://10.0.0.1:11000 members replace n0`") < steps.index("--join")
+    assert "hraft recover" not in steps
+
+
+def test_one_member_is_enough_to_report_a_restore():
+    machines = both_paused()
+    machines.nodes[address_of("n0")].claim["is_restored"] = False
+    assert "; from a restore" in line_of("B", doctor(machines, "n0"))
+
+
+def test_the_alarm_is_printed_once_and_other_advice_refers_to_the_comparison():
+    machines = both_paused()
+    machines.nodes[address_of("n1")].status["alarms"].append(alarm("foreign_member", "n0", "another cluster"))
+    out = doctor(machines, "n1")
+    assert 1 == out.count("split_brain: ")
+    for advice in ("stop the node at that address", "restart or replace the missing voters", "run `hraft doctor`"):
+        assert advice not in out
+
+
+@pytest.mark.parametrize("endpoints", ["n0", "n1", "n0 n1 n2"])
+def test_the_only_cluster_that_works_is_never_to_be_stopped(endpoints):
+    out = doctor(remains_beside_a_restore(), endpoints)
+    assert line_of("A", out).startswith("A: serves; nodes n1; leader n1;")
+    assert line_of("B", out).startswith("B: has no majority; nodes n0, n2 (unreachable); leader none;")
+    assert "Stop all nodes of B (n0, n2)" in steps_to_keep("A", out)
+    for advice in ("To keep B", "no node that responds has a leader", "start more voters", "stop the node at", "start it if"):
+        assert advice not in out
+
+
+def test_a_cluster_that_waits_does_not_replace_the_one_that_serves():
+    machines = Machines()
+    machines.add(ORIGINAL, "n1 n2 n3", sees="n0", is_paused=True)
+    machines.add(RESTORED, "n0")
+    out = doctor(machines, "n1")
+    assert line_of("A", out).startswith("A: serves; nodes n0;")
+    assert "Stop all nodes of A" not in out
+    assert "B may have writes that A lacks" in out
+
+
+def test_remains_that_cannot_name_the_other_cluster_get_no_advice_to_start_or_stop_a_node():
+    """A node of 0.6 has no `other_addresses`, and after a restart it lacks the HTTP addresses of the members."""
+    machines = remains_beside_a_restore()
+    old = machines.nodes[address_of("n0")]
+    old.claim, old.status["alarms"] = None, old.status["alarms"][1:]
+    old.view = replace(old.view, members=tuple(replace(each, http_address=None) for each in old.view.members))
+    out = doctor(machines, "n0")
+    assert "may be the only one that works" in out
+    for advice in ("start more voters", "stop the node at", "start it if", "and start them"):
+        assert advice not in out
+
+
+def test_a_cluster_without_a_majority_is_not_given_up_for_an_unrelated_one():
+    machines = Machines()
+    machines.add(ORIGINAL, "n1", members="n1 n2 n3", sees="n7", has_leader=False)
+    machines.add(UNRELATED, "n7")
+    out = doctor(machines, "n1")
+    assert "Stop all nodes" not in out
+    assert "B has no majority: start its missing voters" in out
+    assert "PROBLEM  quorum, all: 1 of 3 voters online" in out
+
+
+def test_an_unrelated_cluster_gets_no_credentials(tmp_path):
+    """Not even at the address of a member."""
+    machines = Machines()
+    machines.add(ORIGINAL, "n1 n2", members="n0 n1 n2", sees="n0")
+    machines.add(UNRELATED, "n0 n8")
+    out = doctor(machines, "n1", "--save", str(tmp_path / "report.json"))
+    assert {"http://10.0.0.1:11000", "http://10.0.0.2:11000"} == machines.with_credentials
+    assert line_of("B", out).startswith("B: serves; nodes n0, n8; leader n0; revision 9;")
+    assert "correct --join or the endpoints" in out
+
+
+@pytest.mark.parametrize("cluster_id", [UNRELATED, RESTORED])
+def test_a_cluster_that_rejects_the_login_is_described_by_its_claim(cluster_id):
+    machines = Machines()
+    machines.add(ORIGINAL, "n1 n2 n3", sees="n7")
+    for node in machines.add(cluster_id, "n7 n8 n9"):
+        node.requires_login, node.accepts_credentials = True, False
+    out = doctor(machines, "n1")
+    assert line_of("B", out).startswith("B: serves; nodes n7 and others; leader unknown; revision unknown;")
+    assert (cluster_id == RESTORED) == ("hraft recover" in steps_to_keep("A", out))
+
+
+def test_a_related_cluster_gets_credentials_with_tls():
+    machines = both_paused()
+    machines.use_tls(*machines.nodes.values())
+    for node in machines.nodes.values():
+        node.requires_login = True
+    assert "nodes n0, n3; leader n0" in line_of("B", doctor(machines, "n1", scheme="https"))
+
+
+def test_a_related_cluster_without_tls_gets_no_credentials_if_the_endpoints_have_tls():
+    machines = both_paused()
+    machines.use_tls(machines.nodes[address_of("n1")], machines.nodes[address_of("n2")])
+    machines.nodes[address_of("n1")].claim["other_addresses"] = ["http://10.0.0.0:11000"]
+    out = doctor(machines, "n1", scheme="https")
+    assert "leader n0" in line_of("B", out)
+    assert [] == [url for url in machines.with_credentials if url.startswith("http:")]
+
+
+@pytest.mark.parametrize("address", ["10.0.0.7:11000", "[bad"])
+def test_an_unreachable_address_gets_a_line_and_no_node_is_to_be_stopped(address):
+    machines = Machines()
+    for node in machines.add(ORIGINAL, "n1 n2 n3", sees="n7", is_paused=True):
+        node.claim["other_addresses"] = [address]
+    out = doctor(machines, "n1")
+    assert line_of("A", out).startswith("A: is paused")
+    assert f"{address}: unknown, because this command cannot check it" in out
+    assert "Stop all nodes" not in out
+
+
+@pytest.mark.parametrize("has_claim", [True, False])
+def test_what_an_earlier_release_does_not_report_is_unknown(has_claim):
+    machines = Machines()
+    machines.add(ORIGINAL, "n1 n2 n3", sees="n7")
+    [old] = machines.add(RESTORED, "n7")
+    old.claim = {name: value for name, value in old.claim.items() if name not in NEW_FIELDS} if has_claim else None
+    out = doctor(machines, "n1")
+    assert f"B: serves; nodes n7; leader n7; revision {RESTORED_REVISION}; restore unknown; id {RESTORED}" == line_of("B", out)
+    assert "hraft recover" in steps_to_keep("A", out)
+
+
+@pytest.mark.parametrize("endpoints", ["n1", "n1 n7"])
+def test_two_copies_of_a_sole_voter_are_two_clusters(endpoints):
+    machines = Machines()
+    [node] = machines.add(ORIGINAL, "n1", sees="n7", is_paused=True)
+    twin = machines.nodes[address_of("n7")] = copy.deepcopy(node)
+    twin.claim.update(life="another", other_addresses=[address_of("n1")])
+    twin.status["http_address"] = address_of("n7")
+    out = doctor(machines, endpoints)
+    assert "Stop all nodes of B (n1 at 10.0.0.7:11000)" in steps_to_keep("A", out)
+    assert "members replace" not in out
+
+
+def test_an_address_that_has_joined_the_cluster_meanwhile_is_no_other_cluster():
+    machines = Machines()
+    for node in machines.add(ORIGINAL, "n1 n2 n3", sees="n3"):
+        node.status["alarms"] = []
+    assert "PROBLEM" not in doctor(machines, "n1")
+
+
+def test_json_has_the_comparison_in_the_usual_fields():
+    finding = json.loads(doctor(both_paused(), "n1", is_json=True).splitlines()[-1])
+    assert {"level", "check", "subject", "seen", "advice"} == set(finding)
+    assert ("problem", "cluster", "all") == (finding["level"], finding["check"], finding["subject"])
+    assert "\nB: is paused" in finding["seen"]
+    assert "\nTo keep B" in finding["advice"]
+
+
+def test_an_ignored_split_brain_prints_no_commands():
+    assert "To keep" not in doctor(both_paused(), "n1", "--ignore", "cluster", is_json=True)
+
+
+def test_names_in_the_comparison_are_escaped():
+    machines = both_paused()
+    machines.nodes[address_of("n3")].status["me"]["id"] = "\x1b]0;owned\x07\nok"
+    out = doctor(machines, "n1")
+    assert "\x1b" not in out
+    assert "\nok" not in out
+
+
+def test_a_lost_majority_names_the_recovery():
+    machines = Machines()
+    machines.add(ORIGINAL, "n1", members="n1 n2 n3", has_leader=False)
+    assert "only if a majority is lost forever, use `hraft recover`: docs/recovery.md#quorum-lost" in doctor(machines, "n1")
