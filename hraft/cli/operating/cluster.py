@@ -6,11 +6,12 @@ import json
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from threading import Thread
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import click
 
 from hraft.cli.duration_options import Seconds
+from hraft.cli.operating.claims import claim_at
 from hraft.cli.operating.unreached_members import has_quorum, indirect, is_fresh, is_online, statuses_behind, with_contacts
 from hraft.cli.printing import complain, mebibytes, shown
 from hraft.cli.session import CHECK_ENDPOINTS, UNAVAILABLE, UNKNOWN, Session, listed_urls, pass_session, view_at
@@ -68,22 +69,34 @@ _NODE_TIMEOUT_SECONDS = 3.0
 # --- status -----------------------------------------------------------------------------------------
 
 
+class _Report(NamedTuple):
+    """The status of the members, the ids of the clusters behind the endpoints, and whether a split brain pauses a member."""
+
+    nodes: list[dict[str, Any]]
+    clusters: set[str]
+    is_paused: bool = False
+
+
+_OTHER_CLUSTER = "a node of another cluster responds"
+_ASK_DOCTOR = "run `hraft doctor` before you start or stop a node, because the other cluster may be the only one that works"
+
+
 @click.command()
 @click.option("--follow", "-f", is_flag=True, help="Repeat until interrupted with Ctrl-C.")
 @click.option("--interval", "interval_seconds", type=Seconds(min=0.1), default=1.0, show_default=True)
 @pass_session
 def status(session: Session, follow: bool, interval_seconds: float) -> None:
-    """Show the status that each node reports; exit code 3 if a member is offline or the cluster has no leader."""
+    """Show the status that each node reports; exit code 3 if a member is offline or paused, or the cluster has no leader."""
 
     async def on_and_on(client: Client) -> None:
         while True:
-            nodes, clusters = await _look(client, session)
+            report = await _look(client, session)
             if session.printing.is_terminal and not session.printing.is_json:
                 click.clear()
-            _print(session, nodes, clusters)
+            _print(session, report)
             await session.caller.scope.pause(interval_seconds)
 
-    async def once(client: Client) -> tuple[list[dict[str, Any]], set[str]]:
+    async def once(client: Client) -> _Report:
         return await _look(client, session)
 
     # Nodes that do not respond are part of the result, so waiting for them is pointless.
@@ -92,13 +105,14 @@ def status(session: Session, follow: bool, interval_seconds: float) -> None:
     if follow:
         session.run(on_and_on)
         return
-    nodes, clusters = session.run(once)
-    _print(session, nodes, clusters)
-    if len(clusters) > 1 or not all(node["online"] and node["leader"] for node in nodes if node["online"] is not None):
+    report = session.run(once)
+    _print(session, report)
+    are_all_online = all(node["online"] and node["leader"] for node in report.nodes if node["online"] is not None)
+    if len(report.clusters) > 1 or report.is_paused or not are_all_online:
         raise SystemExit(UNAVAILABLE)
 
 
-async def _look(client: Client, session: Session) -> tuple[list[dict[str, Any]], set[str]]:
+async def _look(client: Client, session: Session) -> _Report:
     """Return the status of all members, and the clusters behind the endpoints; without a cluster view, those of the endpoints."""
     urls = listed_urls(session)
     try:
@@ -108,18 +122,20 @@ async def _look(client: Client, session: Session) -> tuple[list[dict[str, Any]],
         raise
     except ClientError:
         nodes = _with_lags(list(_ask_all(client, {url: url for url in sorted(urls)}, None).values()))
-        return [{**node, "voter": None, "online": "error" not in node} for node in nodes], set()
+        return _Report([{**node, "voter": None, "online": "error" not in node} for node in nodes], set())
     members = {member.node_id: member for member in sorted(view.members, key=lambda member: member.node_id)}
     addresses = {name: url_of(member.http_address) for name, member in members.items() if member.http_address}
     answers = _ask_all(client, addresses, view.cluster_id)
     answers.update({name: {"id": name, "error": "its HTTP address is unknown"} for name in members if name not in addresses})
     clusters = {view.cluster_id}
+    reached_at = dict(addresses)
     for url in indirect(urls, view):
         for told in await statuses_behind(session.caller, url, view):
             clusters.add(told["cluster_id"])
             name = told["me"]["id"]
             if told["cluster_id"] == view.cluster_id and "error" in answers.get(name, ()):
                 answers[name] = _node(told)
+                reached_at[name] = url
     unreached = [name for name, node in answers.items() if "error" in node]
     if unreached:
         view = await with_contacts(client, session.caller, view_url, view, unreached)
@@ -130,7 +146,20 @@ async def _look(client: Client, session: Session) -> tuple[list[dict[str, Any]],
     nodes = _with_lags([{**node, "voter": members[name].is_voter, "online": "role" in node} for name, node in answers.items()])
     if _has_unreported_quorum(nodes, view):
         nodes = [{**node, "online": node["online"] or None} for node in nodes]
-    return nodes, clusters
+    alarmed_urls = [url for name, url in reached_at.items() if _alarms_of([answers[name]], "split_brain")]
+    return _Report(nodes, clusters, await _is_any_paused(session, alarmed_urls))
+
+
+async def _is_any_paused(session: Session, urls: Sequence[str]) -> bool:
+    for url in dict.fromkeys(urls):
+        claim = await claim_at(session.caller, url)
+        if claim is not None and claim.is_paused:
+            return True
+    return False
+
+
+def _alarms_of(nodes: list[dict[str, Any]], *kinds: str) -> list[dict[str, Any]]:
+    return [alarm for node in nodes for alarm in node.get("alarms") or () if alarm["kind"] in kinds]
 
 
 def _has_unreported_quorum(nodes: list[dict[str, Any]], view: ClusterView) -> bool:
@@ -161,7 +190,7 @@ async def _ask(client: Client, name: str, url: str, cluster_id: str | None) -> d
     try:
         told = await client.status(url)
         if cluster_id is not None and told.get("cluster_id", cluster_id) != cluster_id:
-            return {"id": name, "error": f"a node of another cluster responds at {url}"}
+            return {"id": name, "error": f"{_OTHER_CLUSTER} at {url}"}
         if cluster_id is not None and told["me"]["id"] != name:
             return {"id": name, "error": f"{told['me']['id']} responds at {url}"}
         return _node(told)
@@ -215,7 +244,8 @@ def _colour_of(row: Sequence[str]) -> str | None:
     return _COLOURS.get(row[1])
 
 
-def _print(session: Session, nodes: list[dict[str, Any]], clusters: set[str]) -> None:
+def _print(session: Session, report: _Report) -> None:
+    nodes, clusters, is_paused = report
     if len(clusters) > 1:
         names = shown(", ".join(sorted(clusters)).encode())
         detail = f"the endpoints lead to {len(clusters)} clusters: {names}; check them, and the nodes of a load balancer"
@@ -230,20 +260,25 @@ def _print(session: Session, nodes: list[dict[str, Any]], clusters: set[str]) ->
         if "error" in node:
             complain(shown(f"hraft: {node['id']} {_UNREACHED[node['online']]}: {node['error']}".encode()))
     if session.printing.is_terminal and len(clusters) == 1:
-        session.printing.line(_summary(nodes))
+        session.printing.line(_summary(nodes, is_paused))
+    has_leader = any(node.get("leader") for node in nodes)
+    has_alarm = bool(_alarms_of(nodes, "split_brain", "foreign_member"))
+    sees_other_cluster = has_alarm or len(clusters) > 1 or any(_OTHER_CLUSTER in node.get("error", "") for node in nodes)
     if not any(node["online"] for node in nodes):
         complain(f"hraft: no node responds; {CHECK_ENDPOINTS}")
-    elif not any(node.get("leader") for node in nodes):
+    elif not has_leader and sees_other_cluster:
+        complain(f"hraft: this cluster has no leader, and another cluster responds; {_ASK_DOCTOR}")
+    elif not has_leader:
         complain("hraft: the cluster has no leader, so writes are not possible; start more of its nodes")
     waits_for = sorted({member for node in nodes for member in node.get("upgrade_waits_for", ())})
     if waits_for:
         names = shown(", ".join(waits_for).encode())
         complain(f"hraft: new features are available once these members run the new version: {names}")
-    for line in _alarm_lines(nodes):
+    for line in _alarm_lines(nodes, has_leader):
         complain(line)
 
 
-def _summary(nodes: list[dict[str, Any]]) -> str:
+def _summary(nodes: list[dict[str, Any]], is_paused: bool) -> str:
     """Return how many members are online, and how many voters may still fail."""
     online = [node for node in nodes if node["online"]]
     reached = [node for node in nodes if "error" not in node]
@@ -252,6 +287,8 @@ def _summary(nodes: list[dict[str, Any]]) -> str:
     quorum = f"tolerates {spare_count or 'no'} failure{'s' if spare_count > 1 else ''}" if spare_count >= 0 else "no quorum"
     if spare_count < 0 and any(map(has_quorum, reached)):
         quorum = "and others that form a quorum"
+    if is_paused and spare_count >= 0:
+        quorum = "but paused by a split brain"
     level = f"; feature level {max(node['feature_level'] for node in reached)}" if reached else ""
     return f"{len(online)} of {len(nodes)} member{'s' if len(nodes) > 1 else ''} online, {quorum}{level}"
 
@@ -262,10 +299,27 @@ def _with_lags(nodes: list[dict[str, Any]]) -> list[dict[str, Any]]:
     return [node if "error" in node else {**node, "lag": max(0, committed - node["applied_index"])} for node in nodes]
 
 
-def _alarm_lines(nodes: list[dict[str, Any]]) -> list[str]:
-    """Return the alarms of all nodes without duplicates."""
+def _alarm_lines(nodes: list[dict[str, Any]], has_leader: bool) -> list[str]:
+    """Return the alarms of all nodes without duplicates.
+
+    The advice to stop the nodes of another cluster is left out if the other cluster may be the only one that works.
+    """
+    split_brain = _alarms_of(nodes, "split_brain")
     alarms = {(alarm["kind"], *alarm["members"]): alarm for node in nodes for alarm in node.get("alarms") or ()}
-    return [shown(f"ALARM {alarm['kind']}: {alarm['detail']}; {alarm['advice']}".encode()) for alarm in alarms.values()]
+    lines = []
+    for alarm in alarms.values():
+        if alarm["kind"] == "foreign_member" and (split_brain or not has_leader):
+            lines.append(f"ALARM foreign_member: {alarm['detail']}")
+        elif alarm["kind"] != "split_brain":
+            lines.append(f"ALARM {alarm['kind']}: {alarm['detail']}; {alarm['advice']}")
+    # Each member raises `split_brain` for itself, usually with the same detail.
+    names_by_detail: dict[str, set[str]] = {}
+    for alarm in split_brain:
+        names_by_detail.setdefault(alarm["detail"], set()).update(alarm["members"])
+    lines += [f"ALARM split_brain on {', '.join(sorted(names))}: {detail}" for detail, names in names_by_detail.items()]
+    if split_brain and has_leader:
+        lines[-1] += f"; {split_brain[0]['advice']}"
+    return [shown(line.encode()) for line in lines]
 
 
 def _status_row(node: dict[str, Any]) -> tuple[str, ...]:
