@@ -89,6 +89,20 @@ tests:
         exp_alerts:
           - exp_labels: {cluster: bad, severity: warning}
             exp_annotations: {summary: "cluster bad: the leader has changed more than five times in 15 minutes", runbook: docs/errors.md#hraftleaderchangesoften}
+  # Two members of `bad` see another cluster. A node of `good` sees one only until that cluster has shut down by itself.
+  - interval: 1m
+    input_series:
+      - {series: 'hraft_alarm{job="hraft", cluster="bad", instance="b0", kind="split_brain"}', values: 1x10}
+      - {series: 'hraft_alarm{job="hraft", cluster="bad", instance="b1", kind="split_brain"}', values: 1x10}
+      - {series: 'hraft_alarm{job="hraft", cluster="bad", instance="b2", kind="split_brain"}', values: 0x10}
+      - {series: 'hraft_alarm{job="hraft", cluster="good", instance="g0", kind="split_brain"}', values: 0 0 1 0x7}
+      - {series: 'hraft_alarm{job="hraft", cluster="good", instance="g0", kind="disk_full"}', values: 1x10}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: HraftSplitBrain
+        exp_alerts:
+          - exp_labels: {cluster: bad, severity: critical}
+            exp_annotations: {summary: "cluster bad: another cluster responds at an address in --join", runbook: docs/errors.md#split_brain}
   # Two jobs, and the same instance name in each cluster. One node is restarted twice, and one again and again between the scrapes.
   - interval: 1m
     input_series:

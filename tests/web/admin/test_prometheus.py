@@ -17,7 +17,7 @@ from twisted.internet.task import Clock
 from hraft.kv.commands import GrantLease, OpenSession, Set, SetMany, encode_command
 from hraft.metrics import DiskCounters, Histogram, Traffic
 from hraft.net.certificates import Expiry
-from hraft.node.health import DISK_FULL, Alarm
+from hraft.node.health import DISK_FULL, SPLIT_BRAIN, Alarm
 from hraft.node.service import Counts
 from hraft.raft.types import FollowerStatus
 from hraft.server.process import ReactorStalls
@@ -102,6 +102,7 @@ class MetricsTests(WireTestCase):
             "hraft_raft_learners": 1,
             "hraft_ready": 1,
             "hraft_alarm{kind=disk_full}": 0,
+            "hraft_alarm{kind=split_brain}": 0,
         }
         self.assertEqual(expected, {name: values.get(name) for name in expected})
         self.assertNotIn("hraft_disk_free_bytes", values, "nobody knows it, which is not the same as none")
@@ -109,6 +110,7 @@ class MetricsTests(WireTestCase):
     def test_figures_of_a_node(self) -> None:
         """Counted elsewhere and exported here: the disk, peers that are members, proposals, alarms."""
         self.node.alarms.activate(Alarm(DISK_FULL, ("node0",), "full"))
+        self.node.alarms.activate(Alarm(SPLIT_BRAIN, ("node0",), "another cluster"))
         self.node.followers = {"node1": FollowerStatus(7, 8, "replicate", 5)}
         saves = Histogram()
         for seconds in (0.0004, 0.001, 0.0011, 99.0):
@@ -124,6 +126,7 @@ class MetricsTests(WireTestCase):
         values = self.values()
         expected = {
             "hraft_alarm{kind=disk_full}": 1,
+            "hraft_alarm{kind=split_brain}": 1,
             "hraft_certificate_expires_timestamp_seconds{use=HTTPS}": 86400.0,
             "hraft_certificate_info{error=b\\udcff,expires_first=the certificate in a,use=HTTPS}": 1,
             "hraft_reactor_longest_stall_seconds": 0.25,
