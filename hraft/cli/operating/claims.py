@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from copy import copy
+from hashlib import blake2b
 
 import msgspec
 
@@ -35,6 +36,14 @@ class Claim(msgspec.Struct, frozen=True):
 class _Discovery(msgspec.Struct):
     node_id: str = ""
     claim: Claim | None = None
+
+
+def cluster_name(cluster_id: str) -> str:
+    """Return the name that claims use for the cluster with this id.
+
+    This repeats `hraft.http.messages.cluster_name`, whose layer commands may not import. The name is the same in all releases.
+    """
+    return "".join(blake2b(part.encode(), digest_size=8).hexdigest() for part in (cluster_id[:16], cluster_id))
 
 
 def read_claim(response: Response) -> Claim | None:

@@ -60,7 +60,7 @@ def test_keeping_the_restored_cluster_stops_only_the_nodes_of_the_original():
     steps = steps_to_keep("B", doctor(both_paused(), "n1"))
     assert "Stop all nodes of A (n1, n2): `systemctl stop hraft@main`" in steps
     assert "`hraft log replay DIR`" in steps
-    assert "--join 10.0.0.0:11000" in steps
+    assert "--join must include 10.0.0.0:11000" in steps
     assert "members replace" not in steps
     assert "hraft recover" not in steps
 
@@ -114,6 +114,7 @@ def test_the_only_cluster_that_works_is_never_to_be_stopped(endpoints):
     assert line_of("A", out).startswith("A: serves; nodes n1; leader n1;")
     assert line_of("B", out).startswith("B: has no majority; nodes n0, n2 (unreachable); leader none;")
     assert "Stop all nodes of B (n0, n2)" in steps_to_keep("A", out)
+    assert "Keep the unreachable ones from starting" in steps_to_keep("A", out)
     for advice in ("To keep B", "no node that responds has a leader", "start more voters", "stop the node at", "start it if"):
         assert advice not in out
 

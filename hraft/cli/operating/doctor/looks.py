@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from twisted.internet.defer import Deferred, DeferredList
 
-from hraft.cli.operating.claims import Claim, claim_at, claim_without_login, read_claim, read_without_login
+from hraft.cli.operating.claims import Claim, claim_at, claim_without_login, cluster_name, read_claim, read_without_login
 from hraft.cli.operating.unreached_members import indirect, is_online, responses_behind, statuses_behind, with_contacts
 from hraft.client.client import Client
 from hraft.client.errors import ClientError, Forbidden, LoginNeeded, Refused
@@ -21,7 +21,6 @@ from hraft.client.routing.urls import parse_endpoint
 from hraft.client.wire.encoding import read_cluster, read_object
 from hraft.client.wire.messages import Response
 from hraft.errors import BadAddress
-from hraft.http.messages import cluster_name
 from hraft.net.addresses import url_of
 
 #: A metric without labels, or about certificates. The others are not needed here.
@@ -72,7 +71,7 @@ class Look:
     def cluster(self) -> str | None:
         """The name of the node's cluster, as in the header X-Hraft-Cluster; None if it is unknown."""
         if self.status:
-            return cluster_name(self.status["cluster_id"]).decode()
+            return cluster_name(self.status["cluster_id"])
         return None if self.claim is None else self.claim.cluster
 
     @property

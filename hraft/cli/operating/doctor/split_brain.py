@@ -265,15 +265,19 @@ def _choice(clusters: Sequence[_Cluster]) -> Iterator[str]:
 
 def _steps(kept: _Cluster, others: Sequence[_Cluster]) -> Iterator[str]:
     names = " and ".join(f"{other.label} ({_names(other)})" for other in others)
-    join = f"--join {place_of(kept.source.url)}"
-    yield f"Stop all nodes of {names}: {_STOP} on each machine."
+    # The address does not replace the others in --join, because --bootstrap-expect needs all of them.
+    join = f"Their --join must include {place_of(kept.source.url)}"
+    stop = f"Stop all nodes of {names}: {_STOP} on each machine."
+    if any(node.is_unreachable for other in others for node in other.nodes):
+        stop += " Keep the unreachable ones from starting."
+    yield stop
     if any(_may_have_higher_fences(other, kept) for other in others):
         yield (
             f"Stop all nodes of {kept.label} ({_names(kept)}), too. Run `hraft recover DIR NEW` on {kept.source.name}, and start "
             "that node with NEW. Without this step, fencing tokens would fall."
         )
         yield f"On all other nodes of both clusters, move the {_KEEP_DIRECTORIES}"
-        yield f"Start those nodes with empty directories and {join}."
+        yield f"Start those nodes with empty directories. {join}."
         return
     yield f"Move their {_KEEP_DIRECTORIES}"
     lost_members = {member.node_id for member in kept.members} - {look.name for look in kept.looks}
@@ -281,7 +285,7 @@ def _steps(kept: _Cluster, others: Sequence[_Cluster]) -> Iterator[str]:
     if replaced:
         commands = (shlex.join(["hraft", "-e", kept.source.url, "members", "replace", name]) for name in replaced)
         yield f"Run {' and '.join(f'`{command}`' for command in commands)}."
-    yield f"Start them with empty directories and {join}."
+    yield f"Start them with empty directories. {join}."
 
 
 def _may_have_higher_fences(dropped: _Cluster, kept: _Cluster) -> bool:
