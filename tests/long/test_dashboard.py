@@ -186,6 +186,7 @@ def test_o22_a_leader_is_killed(cluster: ProcessCluster, browser: Any) -> None:
     at_other.wait_for("#members-line", "1 of 3 members online, no quorum")
     assert "No leader: writes unavailable" in at_other.text("#state")
     at_other.wait_for("#unreachable", third.node_id)
+    at_other.wait_for("#unreachable", "Only if a majority is lost forever, use hraft recover")
     assert at_other.page.get_attribute("#favicon", "href") == "dashboard/icon-bad.svg"
     at_other.picture("no-quorum")
     open_key(at_other, "colour")

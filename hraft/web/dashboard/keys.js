@@ -65,12 +65,14 @@ export class Keys {
     return this.load(null, true);
   }
 
-  // Load the page again if the store or the leader has changed, but wait for the response to the last request.
+  // Load the page again if the store, the leader or a split brain has changed, but wait for the response to the last request.
   refresh(figures) {
     const { cluster, node } = figures;
     // Without a leader, only the data of this node can be read.
     this.level = hasLeader(figures) ? '' : '&level=stale';
-    const seen = `${node.revision} ${cluster.leader?.id} ${this.level}`;
+    // The detail of this alarm changes when the node pauses or resumes.
+    const splitBrain = cluster.alarms.find(({ kind }) => kind === 'split_brain');
+    const seen = `${node.revision} ${cluster.leader?.id} ${this.level} ${splitBrain?.detail}`;
     if (node.revision === undefined || seen === this.seen || this.isLoading || document.hidden) return;
     this.seen = seen;
     this.load(this.after);

@@ -7,7 +7,7 @@ import { Locks } from './locks.js';
 import { visible } from './names.js';
 import { Overview } from './overview.js';
 import { Rights } from './rights.js';
-import { stateOf } from './state.js';
+import { hasAlarm, stateOf } from './state.js';
 import { Values } from './values.js';
 
 const SIGNS = { good: '●', warning: '▲', bad: '✕', waiting: '…' };
@@ -19,6 +19,7 @@ const values = new Values(() => keys.load(keys.after), rights);
 const keys = new Keys((record, prefix) => values.open(record, prefix, keys.level), rights);
 const locks = new Locks(rights);
 let nodeName = location.host;
+let hadSplitBrain = false;
 
 // The same state in the page, the title and the icon of the tab.
 function showState([kind, words]) {
@@ -39,6 +40,9 @@ const connection = new Connection({
     showState(stateOf(figures));
     if (!byId('details').hidden) keys.refresh(figures);
     locks.refresh(figures);
+    // A paused node refuses the request for the permissions, so repeat it when the split brain has ended.
+    if (hadSplitBrain && !hasAlarm(figures, 'split_brain')) learnRights();
+    hadSplitBrain = hasAlarm(figures, 'split_brain');
     say(byId('updated'), `Updated ${timeOf(new Date())}`);
   },
 

@@ -3,12 +3,13 @@
 import { byId, countOf, duration, linkTo, make, number, say, sign, size, timeOf } from './elements.js';
 import { Chart } from './chart.js';
 import { History } from './history.js';
-import { SILENT_MS, hasLeader, isDown, isMember, listed, membersLine } from './state.js';
+import { SILENT_MS, hasLeader, isDown, isMember, listed, membersLine, needsDoctor } from './state.js';
 
 const EVENTS_COUNT = 200;
 const OLD_MS = 5000;
 // As in the alert HraftStoreFillsUp.
 const QUOTA_SHARE = 0.8;
+const ASK_DOCTOR = 'run `hraft doctor` before you stop a node, because the other cluster may be the only one that works';
 // A text as one word of a shell command.
 const shellWord = (text) => (/^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
 const KINDS = {
@@ -52,7 +53,7 @@ export class Overview {
     this.store(node);
     this.table(figures);
     this.unreachable(figures);
-    this.alarms(cluster.alarms);
+    this.alarms(figures);
   }
 
   // Show why this node is not a member, and the last responses of the nodes that it contacts to join.
@@ -137,24 +138,39 @@ export class Overview {
     banner.hidden = !down.length;
     const isWorking = hasLeader(figures);
     banner.classList.toggle('bad', !isWorking);
-    if (!this.isNew('unreachable', [down.map((member) => member.id), isWorking]) || !down.length) return;
-    const voters = this.members.filter((member) => member.voter).length;
-    const command = (verb) => make('code', { textContent: `hraft members ${verb} ${shellWord(down[0].id)}` });
+    if (!this.isNew('unreachable', [down.map((member) => member.id), isWorking, needsDoctor(figures)]) || !down.length) return;
     banner.replaceChildren(
       make('strong', { textContent: `Unreachable: ${listed(down.map((member) => (member.id === member.raft_address ? member.id : `${member.id} (${member.raft_address})`)))}.` }),
-      ...(isWorking
-        ? [' Check the process and the network. If its data is lost, run ', command('replace'), ' and start it with an empty data directory and --join. If the cluster should stay smaller, run ', command('remove'), '.']
-        : [` The cluster needs ${Math.floor(voters / 2) + 1} of ${voters} voters to elect a leader. Until then, it accepts no writes. Start the missing members again.`]),
+      ...this.adviceFor(down[0], figures),
     );
   }
 
-  alarms(alarms) {
-    if (!this.isNew('alarms', alarms.map(({ kind, members, detail }) => [kind, members, detail]))) return;
-    byId('alarms').replaceChildren(
-      ...alarms.map(({ kind, members, detail, advice }) =>
-        make('div', { className: 'banner', attributes: { role: 'alert' } },
-          make('strong', { textContent: `Alarm ${kind} on ${listed(members)}:` }), ` ${detail}. Solution: ${advice}.`)),
-    );
+  // Return the text and the elements that say what to do about an unreachable member.
+  adviceFor(member, figures) {
+    const code = (text) => make('code', { textContent: text });
+    if (needsDoctor(figures)) return [' Run ', code('hraft doctor'), ' before you start, stop or replace a node.'];
+    if (hasLeader(figures)) {
+      const command = (verb) => code(`hraft members ${verb} ${shellWord(member.id)}`);
+      return [' Check the process and the network. If its data is lost, run ', command('replace'), ' and start it with an empty data directory and --join. If the cluster should stay smaller, run ', command('remove'), '.'];
+    }
+    const voters = this.members.filter(({ voter }) => voter).length;
+    return [
+      ` The cluster needs ${Math.floor(voters / 2) + 1} of ${voters} voters to elect a leader. Until then, it accepts no writes. Start the missing members again.`,
+      ' Only if a majority is lost forever, use ', code('hraft recover'), ': see "Quorum lost" in docs/recovery.md.',
+    ];
+  }
+
+  alarms(figures) {
+    const { alarms } = figures.cluster;
+    const isWorking = hasLeader(figures);
+    if (!this.isNew('alarms', [isWorking, alarms.map(({ kind, members, detail }) => [kind, members, detail])])) return;
+    const banners = alarms.map(({ kind, members, detail, advice }) => {
+      // The usual advice of these two alarms is to stop nodes of the other cluster.
+      const isRisky = (kind === 'foreign_member' && needsDoctor(figures)) || (kind === 'split_brain' && !isWorking);
+      return make('div', { className: kind === 'split_brain' ? 'banner bad' : 'banner', attributes: { role: 'alert' } },
+        make('strong', { textContent: `Alarm ${kind} on ${listed(members)}:` }), ` ${detail}. Solution: ${isRisky ? ASK_DOCTOR : advice}.`);
+    });
+    byId('alarms').replaceChildren(...banners);
   }
 
   // Alerts are only rebuilt when they change, because screen readers would read them every second.

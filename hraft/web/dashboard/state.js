@@ -29,6 +29,11 @@ export function hasLeader(figures) {
   return leader !== null && !unreachable.includes(leader.id) && spareVoters(figures) >= 0;
 }
 
+export const hasAlarm = ({ cluster }, kind) => cluster.alarms.some((alarm) => alarm.kind === kind);
+
+// Whether another cluster may be the only one that works. Then the page must not advise to start, stop or replace a node.
+export const needsDoctor = (figures) => hasAlarm(figures, 'split_brain') || (hasAlarm(figures, 'foreign_member') && !hasLeader(figures));
+
 export const listed = (ids) => (ids.length < 2 ? ids.join() : `${ids.slice(0, -1).join(', ')} and ${ids.at(-1)}`);
 
 // Returns [kind, text]; the kind is good, warning, bad or waiting.
@@ -36,6 +41,7 @@ export function stateOf(figures) {
   const { cluster, node } = figures;
   if (node.removed_index !== null) return ['bad', `Removed: ${node.me.id} is no longer a member`];
   if (!isMember(figures)) return ['warning', `Joining: ${node.me.id} is not a member yet`];
+  if (hasAlarm(figures, 'split_brain')) return ['bad', `Split brain: another cluster is running${hasLeader(figures) ? '' : ', and this one has no leader'}`];
   if (!hasLeader(figures)) return ['bad', 'No leader: writes unavailable'];
   const down = cluster.members.filter((member) => isDown(member, figures)).map((member) => member.id);
   if (down.length) return ['warning', `Degraded: ${listed(down)} ${down.length === 1 ? 'is' : 'are'} down`];
