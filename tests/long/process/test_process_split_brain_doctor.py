@@ -1,0 +1,246 @@
+"""`hraft doctor`, `hraft status` and the dashboard during a split brain of real nodes."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import signal
+import subprocess
+import sys
+
+import pytest
+
+from tests.releases import unpack_source
+from tests.support.browser import DashboardTab, chromium
+from tests.support.processes import Node, ProcessCluster, wait_until
+from tests.support.requirements import needs_posix
+
+
+def hraft(cluster, *words):
+    command = [sys.executable, "-m", "hraft", *map(str, words)]
+    done = subprocess.run(command, cwd=cluster.folder, env=cluster.environment, capture_output=True, text=True, timeout=120)
+    assert "Traceback" not in done.stderr, done.stderr
+    return done
+
+
+def doctor(cluster, *nodes):
+    done = hraft(cluster, "-e", ",".join(node.http_address for node in nodes), "doctor", "--quiet")
+    assert 2 == done.returncode, done.stdout
+    return done.stdout
+
+
+def line_of(label, out):
+    [line] = re.findall(rf"^ +({label}: .*)", out, re.MULTILINE)
+    return line
+
+
+def steps_to_keep(label, out):
+    return out.partition(f"-> To keep {label}")[2].partition("->")[0]
+
+
+def names(*nodes):
+    return ", ".join(sorted(node.node_id for node in nodes))
+
+
+def claim(node):
+    return node.ask("GET", "/v1/discovery").json().get("claim", {})
+
+
+def start_three(cluster: ProcessCluster) -> list[Node]:
+    """Start a cluster whose nodes all have the same --join, and write a key."""
+    nodes = [cluster.node("--bootstrap-expect", "3") for _ in range(3)]
+    for node in nodes:
+        node.join = nodes
+    for node in nodes:
+        node.start()
+    for node in nodes:
+        node.wait_until_started()
+    cluster.write("a", "old")
+    for node in nodes:
+        node.wait_for_value("a", "old")
+    return nodes
+
+
+def recover(cluster, node):
+    """Start a stopped node as the only voter of a new cluster, and write a key there."""
+    old = node.directory.rename(f"{node.directory}.old")
+    assert 0 == hraft(cluster, "recover", old, node.directory).returncode
+    node.start().wait_until_started()
+    assert 200 == node.set("a", "new").status
+
+
+def pause_both(cluster):
+    """Recover one node while the two others are suspended. Return the nodes when both clusters have paused."""
+    recovered, *old = start_three(cluster)
+    for node in old:
+        node.send_signal(signal.SIGSTOP)
+    recovered.kill()
+    recover(cluster, recovered)
+    for node in old:
+        node.send_signal(signal.SIGCONT)
+    cluster.leader(among=old)
+    wait_until(lambda: all(claim(node)["is_paused"] for node in cluster.nodes), "all nodes pause")
+    return recovered, old
+
+
+def start_empty(node, steps):
+    """Start a stopped node as the steps of doctor say."""
+    node.directory.rename(f"{node.directory}.dropped")
+    [address] = re.findall(r"--join must include (\S+)\.", steps)
+    node.join = [other for other in node.cluster.nodes if other in node.join or other.http_address == address]
+    node.start().wait_until_started()
+
+
+@needs_posix
+@pytest.mark.parametrize("kept", ["original", "recovered"])
+def test_the_steps_of_doctor_keep_either_of_two_paused_clusters(cluster, kept):
+    recovered, old = pause_both(cluster)
+    for endpoints in ([recovered], old[:1], cluster.nodes):
+        out = doctor(cluster, *endpoints)
+        assert re.match(rf"A: is paused; nodes {names(*old)}; leader \S+; revision \d{{1,3}}; not from a", line_of("A", out))
+        assert re.match(rf"B: is paused; nodes {names(recovered)}; leader \S+; revision \d{{15}}; from a", line_of("B", out))
+    recovered_revision = recovered.ask("GET", "/v1/status").json()["revision"]
+
+    if kept == "recovered":
+        steps, dropped, value = steps_to_keep("B", out), old, "new"
+        assert f"Stop all nodes of A ({names(*old)})" in steps
+        for node in old:
+            node.terminate()
+    else:
+        steps = steps_to_keep("A", out)
+        assert f"1. Stop all nodes of B ({names(recovered)})" in steps
+        [source] = [node for node in old if f"`hraft recover DIR NEW` on {node.node_id}," in steps]
+        for node in (recovered, *old):
+            node.terminate()
+        assert 0 == hraft(cluster, "recover", source.directory, f"{source.directory}.new").returncode
+        source.directory = source.directory.with_suffix(".new")
+        source.start().wait_until_started()
+        dropped, value = [node for node in cluster.nodes if node is not source], "old"
+    for node in dropped:
+        start_empty(node, steps)
+        node.wait_for_value("a", value)
+    assert recovered_revision < dropped[0].ask("PUT", "/v1/kv/b", b"1").json()["revision"]
+    wait_until(lambda: "PROBLEM" not in hraft(cluster, "-e", recovered.http_address, "doctor").stdout, "doctor finds no problem")
+
+
+@needs_posix
+def test_commands_and_metrics_report_the_pause(cluster):
+    _, old = pause_both(cluster)
+    endpoint = ("-e", old[0].http_address, "--timeout", "1")
+    status = hraft(cluster, *endpoint, "status")
+    assert 3 == status.returncode
+    assert 1 == status.stderr.count("run `hraft doctor`")
+    assert "stop the node at that address" not in status.stderr
+    assert 'hraft_alarm{kind="split_brain"} 1' in old[0].ask("GET", "/metrics").body.decode()
+    for words in (["get", "a"], ["put", "a", "1"], ["lock", "--wait", "1", "job", "--", "true"]):
+        done = hraft(cluster, *endpoint, *words)
+        assert 0 != done.returncode
+        assert "split brain" in done.stderr
+
+
+@needs_posix
+def test_the_dashboard_shows_the_pause_and_its_end(cluster):
+    recovered, old = pause_both(cluster)
+    with chromium() as browser:
+        tab = DashboardTab(browser, old[0].http_address)
+        tab.wait_for("#state", "Split brain")
+        tab.wait_for("#alarms", recovered.http_address)
+        tab.wait_for("#keys-note", "The keys could not be read: split brain")
+        tab.wait_for("#unreachable", "hraft doctor")
+        assert "members replace" not in tab.text("#unreachable")
+        assert "stop the node at that address" not in tab.text("#alarms")
+        tab.picture("split-brain")
+        tab.page.click("#to-locks")
+        tab.wait_for("#locks-note", "The locks could not be read: split brain")
+        tab.page.click("#to-overview")
+        recovered.kill()
+        tab.wait_for("#state", "Degraded")
+        tab.wait_for("#keys-note", "1 key")
+        assert [] == [words for words in tab.complaints if not words.startswith("Failed to load resource")]
+
+
+@pytest.mark.parametrize("release_of_remains", [None, "0.6.0"])
+def test_doctor_takes_the_side_of_the_cluster_that_works(cluster, tmp_path, release_of_remains):
+    """One old node still runs after a recovery. Its cluster has more members, but no majority."""
+    remaining, recovered, down = start_three(cluster)
+    recovered.kill()
+    down.kill()
+    if release_of_remains is not None:
+        remaining.kill()
+        remaining.release = unpack_source(release_of_remains, tmp_path / "release")
+        remaining.start()
+    wait_until(lambda: claim(remaining).get("has_leader") is False, "the old node has no leader")
+    recover(cluster, recovered)
+    wait_until(lambda: claim(recovered)["other_addresses"] and claim(remaining).get("rivals"), "the nodes see each other")
+    wait_until(lambda: "foreign_member" in remaining.ask("GET", "/v1/status").body.decode(), "the old node raises an alarm")
+    for endpoints in ([remaining], [recovered], cluster.nodes):
+        out = doctor(cluster, *endpoints)
+        for advice in ("To keep B", "start more voters", "stop the node at", "start it if"):
+            assert advice not in out
+        if release_of_remains is not None and endpoints == [remaining]:
+            continue  # That release does not report where it sees another cluster.
+        assert line_of("A", out).startswith(f"A: serves; nodes {recovered.node_id}; leader {recovered.node_id};")
+        assert line_of("B", out).startswith("B: has no majority")
+        assert f"Stop all nodes of B ({names(remaining, down)})" in steps_to_keep("A", out)
+    assert "start more" not in hraft(cluster, "-e", remaining.http_address, "status").stderr
+
+
+def test_an_unrelated_cluster_at_the_address_of_a_member(cluster):
+    """The member has lost its directory, and was started without --join."""
+    wiped, *others = start_three(cluster)
+    wiped.kill()
+    wiped.directory.rename(f"{wiped.directory}.lost")
+    wiped.join, wiped.options = [], ()
+    wiped.start().wait_until_started()
+    cluster.leader(among=others)
+    wait_until(lambda: claim(others[0])["other_addresses"], "the members see the other cluster")
+    out = doctor(cluster, others[0])
+    assert line_of("A", out).startswith(f"A: serves; nodes {names(*others)};")
+    assert line_of("B", out).startswith(f"B: serves; nodes {wiped.node_id};")
+    assert "correct --join or the endpoints" in out
+
+    steps = steps_to_keep("A", out)
+    wiped.terminate()
+    [command] = re.findall(r"`hraft (-e .*? members replace .*?)`", steps)
+    assert 0 == hraft(cluster, *shlex.split(command)).returncode
+    start_empty(wiped, steps)
+    wiped.wait_for_value("a", "old")
+
+
+def test_a_staging_copy_of_an_earlier_release(cluster, tmp_path):
+    first, *others = start_three(cluster)
+    assert 0 == hraft(cluster, "-e", first.http_address, "backup", "backup.jsonl").returncode
+    first.kill()
+    first.directory.rename(f"{first.directory}.old")
+    first.join, first.options, first.release = [], (), unpack_source("0.6.0", tmp_path / "release")
+    restore = [sys.executable, "-m", "hraft", "restore", cluster.folder / "backup.jsonl", first.directory]
+    subprocess.run([*restore, "--raddr", first.raft_address], cwd=first.release, env=first.environment(), check=True, timeout=120)
+    first.start().wait_until_started()
+    assert 200 == first.set("a", "staging").status
+    cluster.leader(among=others)
+    wait_until(lambda: claim(others[0])["other_addresses"], "the members see the other cluster")
+    out = doctor(cluster, others[0])
+    assert re.match(rf"B: serves; nodes {first.node_id}; leader \S+; revision \d{{15}}; restore unknown", line_of("B", out))
+    assert "staging copy, stop nothing, but correct --join" in out
+    assert "hraft recover" in steps_to_keep("A", out)
+
+
+@pytest.mark.parametrize("is_related", [True, False])
+def test_only_a_related_cluster_gets_the_credentials(cluster, is_related):
+    """Both clusters accept the token, so doctor can read the revision of the other one exactly if it sends the token."""
+    assert 0 == hraft(cluster, "users", "add", "users", "root", "--role", "admin", "--no-password").returncode
+    token_file = cluster.folder / "token"
+    token_file.touch(0o600)
+    token_file.write_text(hraft(cluster, "users", "token", "users", "root").stdout.split()[-1])
+    options = ("--auth", f"file:{cluster.folder / 'users'}")
+    own, other = cluster.node(*options), cluster.node(*options)
+    own.start().wait_until_started().terminate()
+    if is_related:
+        assert 0 == hraft(cluster, "recover", own.directory, other.directory, "--raddr", other.raft_address).returncode
+    own.join, own.options = [other], (*options, "--join-auth", str(token_file))
+    own.start().wait_until_started()
+    other.start().wait_until_started()
+    wait_until(lambda: claim(own)["other_addresses"], "the node sees the other cluster")
+    out = hraft(cluster, "-e", own.http_address, "--token-file", token_file, "doctor", "--quiet").stdout
+    assert line_of("A", out) and line_of("B", out)
+    assert is_related == ("revision unknown" not in out), out
