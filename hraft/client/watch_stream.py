@@ -18,7 +18,7 @@ from hraft.client.routing.clusters import has_same_ids
 from hraft.client.routing.probes import BUSY_SECONDS
 from hraft.client.routing.scope import FORKED, RELEASED, Scope
 from hraft.client.wire.encoding import Pair, query_of, read_message, read_object, read_page
-from hraft.client.wire.messages import Request, error_from
+from hraft.client.wire.messages import Request, Response, error_from, revision_of
 
 #: A watch without any message for this time is broken: the next progress message is ten seconds late.
 CLIENT_WATCH_SILENCE_SECONDS = limits.WATCH_SILENCE_SECONDS + 10.0
@@ -172,7 +172,8 @@ class WatchStream:
             is_silent = error.has_timed_out and (deadline is None or self._driver.seconds() < deadline)
             self._connection_lost(is_silent)
             return None
-        if line is None:
+        # While this connection was open, the client may have written to a later cluster.
+        if line is None or self._caller.own_writes.missing_in(self.cluster) is not None:
             self._connection_lost()
             return None
         kind, change = read_message(line)
@@ -230,6 +231,7 @@ class WatchStream:
                 response.stream.close()
             detail = "another cluster has replaced the watched one: read the keys again, and watch from that revision"
             raise Compacted(detail, "compacted", 410)
+        self._warn_of_older_cluster(response)
         self.cluster = response.cluster or self.cluster
         if response.stream is None:
             raise error_from(response)
@@ -244,6 +246,15 @@ class WatchStream:
             self._caller.log.watch_resumed(old_url, response.url, self.revision)
         self.has_connected = True
         return response.stream
+
+    def _warn_of_older_cluster(self, response: Response) -> None:
+        """Log a warning if a related cluster is behind the watch. A mirror, whose watch is in the background, logs its own."""
+        if self.scope.is_background or self.cluster in (None, response.cluster):
+            return
+        revision = revision_of(response)
+        if response.stream is None and revision is not None and revision < (self.revision or 0):
+            text = "a watch cannot continue after revision %d of cluster %s: %s belongs to cluster %s, which has older data"
+            self._caller.log.write("warning", text, self.revision, self.cluster, response.url, response.cluster)
 
     async def _spread(self) -> None:
         """Wait for a random moment, and longer while late timers show that this machine is busy: renewals come first."""

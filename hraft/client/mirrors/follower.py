@@ -461,6 +461,7 @@ class Follower:
                 abandoned, self._watch, is_new = self._watch, None, True
             elif reading.revision < self._revision:
                 return
+            earlier = Position(self._cluster, self._revision)
             is_first, position = self.pairs is None, Position(reading.cluster, reading.revision)
             revision, events = reading.revision, difference(self.pairs or {}, reading.pairs, reading.revision)
             if events or is_first or not had_read:
@@ -476,6 +477,13 @@ class Follower:
         if is_other_cluster:
             text = "the mirror of %r has found another cluster, and replaces its content by the %d keys of that"
             self.scope.log.write("warning", text, self.display_prefix, len(reading.pairs))
+        elif position.revision < earlier.revision:
+            text = (
+                "the mirror of %r has gone back from revision %d of cluster %s to revision %d of cluster %s, "
+                "and now has older data"
+            )
+            values = earlier.revision, earlier.cluster, position.revision, position.cluster
+            self.scope.log.write("warning", text, self.display_prefix, *values)
         if is_new:
             self._note_change()
         self._report()

@@ -17,12 +17,13 @@ from hraft.client.credentials import Credentials
 from hraft.client.drivers.interface import IDLE_SECONDS, LONGEST_WAIT_SECONDS, Driver, NoResponse, NotSent, response_timeout
 from hraft.client.errors import BadResponse, ClientError, OutcomeUnknown, Refused, Unavailable
 from hraft.client.routing.batches import Batches
-from hraft.client.routing.clusters import TWO_CLUSTERS, WRONG_CLUSTER, has_ids, has_same_ids
+from hraft.client.routing.clusters import SPLIT_BRAIN, TWO_CLUSTERS, WRONG_CLUSTER, has_ids, has_same_ids
 from hraft.client.routing.endpoints import CLIENT_MEMBER_CHECK_SECONDS, EndpointList, Round, Way
 from hraft.client.routing.event_log import EventLog
 from hraft.client.routing.hedges import Hedge, Overtaken
 from hraft.client.routing.key_paths import KeyPaths
 from hraft.client.routing.outcomes import Verdict, classify, is_from_stranger, is_page, is_result_of_all_attempts
+from hraft.client.routing.own_writes import OwnWrites
 from hraft.client.routing.probes import ANONYMOUS, Probes, Wait
 from hraft.client.routing.scope import Scope
 from hraft.client.routing.timeouts import (
@@ -33,7 +34,7 @@ from hraft.client.routing.timeouts import (
     busy_pause_seconds,
 )
 from hraft.client.wire.encoding import read_cluster
-from hraft.client.wire.messages import Request, Response, error_from, problem_document
+from hraft.client.wire.messages import Request, Response, error_from, problem_document, revision_of
 from hraft.limits import CLIENT_TIMEOUT_SECONDS
 
 #: With less time left than this, a call that certainly was not executed fails instead of being repeated. If the last attempt ran
@@ -59,6 +60,9 @@ _SLOW_SECONDS, _CONNECTION_WAIT_SECONDS = 0.3, 8.0
 _LOOK_SECONDS = 0.1
 #: A client with more calls in progress than this has several connections.
 _FEW_CALLS_COUNT = 6
+#: A cheap read that shows the revision of a cluster. It is linearizable, so a node that lags or is still joining does not report
+#: too low a revision. If the user may not read this prefix, the refusal has the revision of the node.
+_REVISION_CHECK = Request("GET", "/v1/kv", "prefix=hraft-revision-check&count_only")
 
 
 class Caller:
@@ -85,6 +89,7 @@ class Caller:
         #: Until when a second connection is open, because a call in the background has run beside another one.
         self.has_spare_until = -inf
         self.response_times = ResponseTimes()
+        self.own_writes = OwnWrites()
         self.probes = Probes(self.scope, endpoints, self._note_late)
         self.calls_in_progress: set[_Call] = set()
         self.key_paths = KeyPaths(self.exchange)
@@ -316,6 +321,10 @@ class _Call:
         self._last_error = "nothing was tried"
         #: The refusal of a node that had no room for another client in the last round.
         self._refusal_of_full_node: ClientError | None = None
+        #: The clusters that this call has found to lack writes of the client, with the message for each.
+        self._older_clusters: dict[str, str] = {}
+        #: One of these messages, if only such clusters have responded in the last round.
+        self._older_cluster_error: str | None = None
         if caller.waiting_since is None:
             caller.waiting_since, caller.waiting_until = self._started_at, deadline
 
@@ -334,6 +343,8 @@ class _Call:
             while (way := ways.next()) is not None:
                 verdict, response = await self._attempt(ways, way)
                 if verdict is Verdict.FINAL and response is not None:
+                    if request.is_write:
+                        caller.own_writes.record(request, response)
                     self._scope.responded()
                     caller.log.responded()
                     caller.last_error = caller.waiting_since = None
@@ -356,6 +367,7 @@ class _Call:
             self._refusal_of_full_node = None if of_full_node is None else error_from(of_full_node)
             if full_error:  # It says more than the error of a node that is down.
                 self._last_error = caller.last_error = full_error
+            self._note_older_clusters(responses)
             await self._pause(responses, of_full_node)
             ways = Round(caller.endpoints, request.is_write)
 
@@ -399,9 +411,12 @@ class _Call:
         """Send the request to one node, and report to the round what became of it."""
         caller, request, sent_at = self._caller, self._request, self._driver.seconds()
         silence_seconds, longest_seconds = self._timeouts(self._deadline - sent_at)
-        if request.cluster is None and request.method != "GET":
+        if request.method != "GET":
             # The same for all attempts: if another cluster replaces this one meanwhile, ids in the request are not valid there.
-            request = self._request = replace(request, cluster=caller.endpoints.cluster)
+            # It only changes if another call has written to a later cluster meanwhile. That cluster has the same ids.
+            cluster = caller.own_writes.safe_cluster(request.cluster or caller.endpoints.cluster)
+            if cluster != request.cluster:
+                request = self._request = replace(request, cluster=cluster)
         if way.may_redirect:
             request = replace(request, query=f"{request.query}&redirect" if request.query else "redirect")
         self._strangers.discard(way.url)
@@ -426,7 +441,10 @@ class _Call:
             self._last_error = f"{way.url}: {error}"
             ways.failed()
             return Verdict.UNKNOWN, None
-        verdict = self._judge(ways, response)
+        if response.cluster is not None and caller.own_writes.missing_in(response.cluster) is not None:
+            verdict, response = await self._judge_unchecked(ways, response, response.cluster, silence_seconds)
+        else:
+            verdict = self._judge(ways, response)
         if verdict is Verdict.FINAL:
             if not request.is_slow:
                 caller.response_times.add(self._driver.seconds() - sent_at)
@@ -513,10 +531,10 @@ class _Call:
         if cluster is None and is_from_stranger(response, problem):
             return self._avoid_stranger(ways, response)
         self._refusals.clear()
+        if problem.get("code") == SPLIT_BRAIN:  # The node has paused, so its cluster does not replace that of the client.
+            return self._avoid_node(ways, response, _describe(response))
         if not endpoints.is_in_cluster(url, cluster):
-            self._last_error = f"{TWO_CLUSTERS}: {url} does not belong to that of the others"
-            ways.failed()
-            return Verdict.RETRY if problem.get("code") == WRONG_CLUSTER else Verdict.UNKNOWN
+            return self._avoid_other_cluster(ways, response)
         if problem.get("code") == WRONG_CLUSTER:
             if has_ids(request) and not has_same_ids(request.cluster, response.cluster):
                 return Verdict.FINAL
@@ -529,7 +547,7 @@ class _Call:
         if verdict is Verdict.FINAL:
             ways.served()
             return verdict
-        self._last_error = f"{url}: {response.status} {problem.get('detail', '')}".rstrip()
+        self._last_error = _describe(response)
         if verdict is not Verdict.REDIRECT:
             ways.failed()
             return verdict
@@ -538,6 +556,73 @@ class _Call:
         if response.status != 421:  # A kept connection may lead to another node than its name does now.
             self._driver.close_idle_connections()
         return Verdict.RETRY
+
+    async def _judge_unchecked(
+        self, ways: Round, response: Response, cluster: str, silence_seconds: float
+    ) -> tuple[Verdict, Response]:
+        """Like `_judge`, for a cluster that may lack writes of the client. Also return the response that the verdict is about.
+
+        The response only counts if the cluster has reached the revision of the client's last write.
+        """
+        own_writes, url = self._caller.own_writes, response.url
+        if not self._caller.endpoints.may_use(url, cluster):
+            return self._avoid_other_cluster(ways, response), response
+        try:
+            evidence = await self._check_revision(response, silence_seconds)
+        except (NoResponse, BadResponse) as error:
+            is_silent = isinstance(error, NoResponse) and error.has_timed_out
+            return self._avoid_node(ways, response, f"{url}: {error}", is_silent), response
+        missing = own_writes.missing_in(cluster)
+        if missing is None:
+            return self._judge(ways, response), response
+        verdict = self._avoid_node(ways, response, _describe(evidence))
+        if evidence.cluster != cluster or not _is_served(evidence):
+            self._refusals.pop(url, None)
+        elif evidence.status == 401 and (evidence is response or verdict is Verdict.RETRY):
+            return Verdict.FINAL, evidence  # Each retry would count as another wrong login.
+        elif (revision := revision_of(evidence)) is not None:
+            written_revision, written_cluster = missing
+            self._last_error = self._older_clusters[cluster] = (
+                f"{url} belongs to cluster {cluster} at revision {revision}, which lacks the write that this client "
+                f"made to cluster {written_cluster} at revision {written_revision}; make that cluster available again, or "
+                "restart the program to continue without its writes"
+            )
+            # The call ends as early as if this node refused connections. That leaves time for a restart of the right node.
+            self._refusals[url] = self._last_error
+        return verdict, response
+
+    async def _check_revision(self, response: Response, silence_seconds: float) -> Response:
+        """Let `OwnWrites` check the cluster of a response, and return the response that it has checked last.
+
+        The revision in the response itself may not be enough: wrong_cluster has none, and a node can lag behind its cluster.
+        Then this asks the node for the revision of its cluster. Raises NoResponse, BadResponse.
+        """
+        caller = self._caller
+        if not _is_served(response) or response.status == 401:
+            return response
+        caller.own_writes.check(response)
+        if caller.own_writes.missing_in(response.cluster) is None:
+            return response
+        seconds = max(0.001, min(caller.timeouts.timeout_seconds, self._deadline - self._driver.seconds(), LONGEST_WAIT_SECONDS))
+        try:
+            evidence = await caller.exchange(response.url, _REVISION_CHECK, silence_seconds, seconds, self._scope)
+        except BaseException:  # Cancelled, for example.
+            if response.stream is not None:
+                response.stream.close()
+            raise
+        if _is_served(evidence):
+            caller.own_writes.check(evidence)
+        return evidence
+
+    def _avoid_other_cluster(self, ways: Round, response: Response) -> Verdict:
+        return self._avoid_node(ways, response, f"{TWO_CLUSTERS}: {response.url} does not belong to that of the others")
+
+    def _avoid_node(self, ways: Round, response: Response, reason: str, is_silent: bool = False) -> Verdict:
+        """Discard a response, and go on with another endpoint."""
+        self._last_error = reason
+        ways.failed(is_silent=is_silent)
+        is_not_done = response.status >= 400 and problem_document(response).get("code") in (WRONG_CLUSTER, SPLIT_BRAIN)
+        return Verdict.RETRY if is_not_done else Verdict.UNKNOWN
 
     def _avoid_stranger(self, ways: Round, response: Response) -> Verdict:
         """Go on with another endpoint after a response that is not from the API. It is final if all endpoints are wrong."""
@@ -572,6 +657,16 @@ class _Call:
             if not self._request.is_repeatable:
                 raise self._deadline_error()
 
+    def _note_older_clusters(self, responses: list[Response]) -> None:
+        """After a round with these responses, note whether only clusters with older data are left.
+
+        If another cluster responds, even with an error, the call has met an ordinary outage, which needs no restart.
+        """
+        clusters = [response.cluster for response in responses if response.cluster is not None]
+        self._older_cluster_error = None
+        if clusters and all(cluster in self._older_clusters for cluster in clusters):
+            self._older_cluster_error = self._last_error = self._caller.last_error = self._older_clusters[clusters[0]]
+
     async def _pause(self, responses: list[Response], of_full_node: Response | None) -> None:
         """Pause after a round with these responses. Raises Unavailable or OutcomeUnknown if the call should not go on."""
         now, seconds = self._driver.seconds(), self._scope.back_off(self._rounds_count)
@@ -592,6 +687,8 @@ class _Call:
         if now + seconds >= self._deadline:
             raise self._deadline_error()
         if self._may_give_up and self._is_refused_everywhere and now - self._started_at >= self._scope.refused_seconds:
+            if self._older_cluster_error is not None:
+                raise self._deadline_error()
             refusals = (f"{url}: {self._refusals[url]}" for url in self._caller.endpoints.urls)
             has_default_port = any(url.endswith(":80") for url in self._caller.endpoints.urls)
             hint = "; an endpoint without a port means port 80, but nodes use 11000 by default" if has_default_port else ""
@@ -625,11 +722,24 @@ class _Call:
     def _deadline_error(self) -> ClientError:
         call = f"{self._request.method} {self._request.path}"
         if self._has_unknown_outcome:
-            return OutcomeUnknown(f"the outcome of {call} is unknown; last error: {self._last_error}")
+            last_error = self._older_cluster_error or self._last_error
+            return OutcomeUnknown(f"the outcome of {call} is unknown; last error: {last_error}")
+        if self._older_cluster_error is not None:
+            return Refused(self._older_cluster_error, SPLIT_BRAIN, 503)
         error = Unavailable(f"no response to {call} in time; last error: {self._last_error}")
         if self._refusal_of_full_node is not None:
             error.__cause__ = self._refusal_of_full_node
         return error
+
+
+def _describe(response: Response) -> str:
+    return f"{response.url}: {response.status} {problem_document(response).get('detail', '')}".rstrip()
+
+
+def _is_served(response: Response) -> bool:
+    """Return whether a response is a result, a refusal or a redirect, and not the error of a node that cannot serve now."""
+    problem = problem_document(response) if response.status >= 400 else {}
+    return classify(response.status, problem, is_write=False) in (Verdict.FINAL, Verdict.REDIRECT)
 
 
 def _refuses_login(response: Response) -> bool:

@@ -11,6 +11,8 @@ from hraft.client.wire.messages import IDEMPOTENCY_KEY, Request
 TWO_CLUSTERS = "the nodes belong to two clusters"
 #: The code of the error for a request that names another cluster.
 WRONG_CLUSTER = "wrong_cluster"
+#: The code of a node that has paused because of a related cluster, and of the client's error for a cluster with older data.
+SPLIT_BRAIN = "split_brain"
 
 
 def has_same_ids(cluster: str | None, other: str | None) -> bool:

@@ -155,12 +155,24 @@ class EndpointList:
     def is_in_cluster(self, url: str, cluster: str | None) -> bool:
         """Return whether a node that reports this cluster belongs to the cluster of this client.
 
-        If no other endpoint was last seen in the cluster of this client, a new one has replaced it, and the client changes to
-        that one. Nodes that fail do not prevent this if the new cluster was created from the data of the old one: `hraft recover`
-        is for clusters whose other nodes are lost. Nodes of earlier releases report None.
+        If that cluster has replaced the one of this client, the client changes to it. Nodes of earlier releases report None.
         """
         if cluster is None:
             return True
+        if not self.may_use(url, cluster):
+            return False
+        if cluster != self.cluster:
+            self.cluster = cluster
+            self._keep_members([])
+            self._members_due_at = float("-inf")
+        return True
+
+    def may_use(self, url: str, cluster: str) -> bool:
+        """Note the cluster of a node, and return whether it is the cluster of this client or has replaced that one.
+
+        A cluster counts as replaced if no other endpoint was last seen in it. Nodes that fail do not prevent this if the new
+        cluster was created from the data of the old one: `hraft recover` is for clusters whose other nodes are lost.
+        """
         if url in self.urls:
             self._clusters[url] = cluster
         if cluster != self.cluster:
@@ -168,9 +180,6 @@ class EndpointList:
             if others.difference(self._failures) if has_same_ids(self.cluster, cluster) else others:
                 self._checked.discard(url)
                 return False
-            self.cluster = cluster
-            self._keep_members([])
-            self._members_due_at = float("-inf")
         return True
 
     @property

@@ -70,6 +70,12 @@ class Response(Struct, frozen=True):
             return 0.0
 
 
+def revision_of(response: Response) -> int | None:
+    """Return the revision of a write, or else that of the node's store. None means that the response does not report it."""
+    text = response.headers.get("x-hraft-revision", "")
+    return int(text) if text.isdecimal() else None
+
+
 def problem_document(response: Response) -> dict[str, Any]:
     """Return the problem document of a response, or {} if its body is something else."""
     try:

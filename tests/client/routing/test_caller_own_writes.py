@@ -1,0 +1,530 @@
+"""A client never continues in a related cluster that lacks its own writes."""
+
+from __future__ import annotations
+
+import logging
+
+import pytest
+from twisted.internet.defer import Deferred
+
+from hraft.client.errors import LockLost, LoginNeeded, OutcomeUnknown, Refused, Unavailable
+from hraft.client.routing.scope import CLIENT_REFUSED_SECONDS
+from hraft.client.transactions import Compare, Delete, Get, Increment, Put, Txn
+from hraft.kv.commands import RaiseRevision, Set
+from hraft.limits import CLIENT_DEADLINE_SECONDS
+from tests.client.client_cases import client_on
+from tests.support.client_calls import outcome_of
+from tests.support.fake_cluster import FakeCluster, Response
+
+#: The names of related clusters have the same first half.
+OLD, RECOVERED, RESTORED = ("a" * 16 + letter * 16 for letter in "abc")
+UNRELATED = "d" * 32
+REVISIONS = {OLD: 10, RECOVERED: 1_000_000, RESTORED: 2_000_000, UNRELATED: 10}
+#: A call gives up a little later than CLIENT_REFUSED_SECONDS, because it pauses between its rounds.
+SOON_SECONDS = 2 * CLIENT_REFUSED_SECONDS
+
+
+class Network(FakeCluster):
+    """Three addresses, and several clusters with stores of their own. In each store, the key `name` has the cluster's name."""
+
+    def __init__(self):
+        super().__init__()
+        self.backends = {name: self._backend(name) for name in REVISIONS}
+        #: For some addresses, a function that can replace the response to a request that names the right cluster.
+        self.overrides = {}
+
+    def _backend(self, name):
+        backend = FakeCluster()
+        backend.clock, backend.index = self.clock, REVISIONS[name]
+        backend.clusters = dict.fromkeys(self.nodes, name)
+        backend.apply(RaiseRevision(REVISIONS[name]))
+        backend.apply(Set(b"name", name.encode()))
+        return backend
+
+    def place(self, *names):
+        """Run a node of each of these clusters at the three addresses. None means that the address refuses connections."""
+        before = self.clusters
+        self.clusters = {url: name for url, name in zip(self.nodes, names, strict=True) if name}
+        self.down = set(self.nodes) - set(self.clusters)
+        for name, backend in self.backends.items():
+            backend.leader = names.index(name) if name in names else 0
+            for stream in list(backend.streams):
+                if before.get(stream.node) != self.clusters.get(stream.node):
+                    stream.end_now()
+
+    def answer(self, received):
+        name = self.clusters[received.node]
+        is_for_this_cluster = received.headers.get("x-hraft-cluster", name) == name
+        override = self.overrides.get(received.node)
+        if override is not None and is_for_this_cluster and (response := override(received)):
+            return response
+        return self.backends[name].answer(received)
+
+    def override(self, number, status, code, revision=None, only_if=lambda received: True):
+        """Let a node respond with an error."""
+        url = self.nodes[number]
+
+        def respond(received):
+            headers = {"X-Hraft-Cluster": self.clusters[url], "Retry-After": "1"}
+            if revision is not None:
+                headers["X-Hraft-Revision"] = str(revision)
+            problem = {"code": code, "detail": code, "outcome": "not done"}
+            return Response(status, problem, headers) if only_if(received) else None
+
+        self.overrides[url] = respond
+
+    def run(self, call, seconds=SOON_SECONDS):
+        """Return the result or the error of a call, or None if it is still in progress."""
+        return outcome_of(self, call, seconds)
+
+    def name_for(self, client):
+        """Return the name of the cluster that serves a read of the client, or the error."""
+        found = self.run(client.get("name"))
+        return getattr(found, "text", found)
+
+    @property
+    def old_entries_count(self):
+        return self.backends[OLD].index
+
+
+@pytest.fixture
+def network():
+    network = Network()
+    network.place(RECOVERED, None, None)
+    return network
+
+
+def writer(network, endpoints=None, **options):
+    """Return a client that has written to the cluster that runs now."""
+    client = client_on(network, endpoints, **options)
+    assert 1 == network.run(client.increment("counter"))
+    return client
+
+
+def assert_split_brain(error):
+    assert isinstance(error, Refused), error
+    assert "split_brain" == error.code
+
+
+def warnings_in(caplog):
+    return [record.getMessage() for record in caplog.records if record.levelno == logging.WARNING]
+
+
+async def run_job(client):
+    async with client.once("billing", "2027-01") as is_mine:
+        return is_mine
+
+
+CALLS = {
+    "get": lambda client: client.get("name"),
+    "stale get": lambda client: client.get("name", level="stale"),
+    "missing key": lambda client: client.get("missing"),
+    "get_many": lambda client: client.get_many(""),
+    "put": lambda client: client.put("a", "1"),
+    "unusual key": lambda client: client.put("a//b", "1"),
+    "increment": lambda client: client.increment("counter"),
+    "reading transaction": lambda client: client.txn([], [Get("name")]),
+    "lease": lambda client: client.lease(),
+    "renew": lambda client: client.renew(1),
+    "watch": lambda client: client.watch("name").__aenter__(),
+    "acquire": lambda client: client.lock("nightly").acquire(),
+    "campaign": lambda client: client.elect("leader").campaign("me"),
+    "once": run_job,
+    "member": lambda client: client.remove_member("node1"),
+}
+
+
+# --- the older cluster is refused -------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("idempotent", [True, False])
+@pytest.mark.parametrize("name", CALLS)
+def test_a_call_fails_soon_and_does_nothing_in_the_older_cluster(network, name, idempotent):
+    client, entries_count = writer(network, idempotent=idempotent), network.old_entries_count
+    network.place(None, OLD, OLD)
+    for _ in range(2):
+        assert_split_brain(network.run(CALLS[name](client)))
+    assert entries_count == network.old_entries_count
+
+
+def test_the_error_names_both_clusters_and_the_way_out(network):
+    client = writer(network)
+    network.place(None, OLD, None)
+    assert (
+        f"http://node1:11000 belongs to cluster {OLD} at revision 11, which lacks the write that this client made to cluster "
+        f"{RECOVERED} at revision 1000002; make that cluster available again, or restart the program to continue without its "
+        "writes (split_brain)"
+    ) == str(network.run(client.get("name")))
+
+
+def test_the_older_cluster_is_refused_at_the_address_of_the_own_one(network):
+    client = writer(network, network.nodes[0])
+    network.place(OLD, OLD, OLD)
+    assert_split_brain(network.name_for(client))
+
+
+def test_calls_in_a_batch_are_refused(network):
+    client, entries_count = writer(network), network.old_entries_count
+    client._caller.batches.alone_count = 0
+    network.place(None, OLD, OLD)
+    errors = []
+    for name in ("get", "get", "put", "put"):
+        Deferred.fromCoroutine(CALLS[name](client)).addBoth(errors.append)
+    network.advance(SOON_SECONDS, 0.05)
+    assert any(each.path == "/v1/batch" for each in network.received)
+    assert ["split_brain"] * 4 == [failure.value.code for failure in errors]
+    assert entries_count == network.old_entries_count
+
+
+def test_a_call_fails_at_its_deadline_if_the_own_node_is_unresponsive(network):
+    client = writer(network)
+    network.place(RECOVERED, OLD, OLD)
+    network.leader = None
+    network.stopped.add(network.nodes[0])
+    assert_split_brain(network.run(client.get("name"), CLIENT_DEADLINE_SECONDS + 0.1))
+
+
+def test_a_write_that_may_have_reached_the_own_cluster_has_an_unknown_outcome(network):
+    client = writer(network)
+
+    def crash(received):
+        lost = network.lose_answer(received)
+        network.place(None, OLD, OLD)
+        return lost
+
+    network.faults.append(crash)
+    error = network.run(client.put("a", "1"), CLIENT_DEADLINE_SECONDS)
+    assert isinstance(error, OutcomeUnknown)
+    assert "restart the program" in str(error)
+
+
+def test_a_lost_revision_check_leaves_no_write_in_doubt(network):
+    client = writer(network, idempotent=False)
+    network.place(None, OLD, OLD)
+    network.faults.extend([network.passed, network.lose_request])
+    assert_split_brain(network.run(client.put("a", "1")))
+
+
+def test_a_write_in_progress_is_not_retried_in_the_cluster_that_the_client_has_left(network):
+    network.place(None, OLD, None)
+    client = writer(network)
+    first_attempt = Deferred()
+    network.faults.append(lambda received: first_attempt)
+    errors = []
+    Deferred.fromCoroutine(client.put("a", "1")).addBoth(errors.append)
+    network.place(RECOVERED, None, None)
+    network.run(client.put("b", "1"), 0.1)
+    entries_count = network.old_entries_count
+    network.place(None, OLD, OLD)
+    first_attempt.callback(Response(503, {"code": "no_leader", "outcome": "not done"}))
+    network.advance(SOON_SECONDS, 0.05)
+    assert entries_count == network.old_entries_count
+    assert_split_brain(errors[0].value)
+
+
+def test_a_late_acknowledgement_of_the_older_cluster_is_no_success(network):
+    network.place(None, OLD, None)
+    client = writer(network, idempotent=False)
+    late, responses, errors = Deferred(), [], []
+    network.faults.append(lambda received: responses.append(network.answer(received)) or late)
+    Deferred.fromCoroutine(client.put("a", "1")).addBoth(errors.append)
+    network.place(RECOVERED, None, None)
+    network.run(client.put("b", "1"), 0.1)
+    network.place(None, OLD, None)
+    client._caller.endpoints.failed(network.nodes[0])
+    late.callback(responses[0])
+    assert isinstance(errors[0].value, OutcomeUnknown)
+
+
+def test_a_client_with_inherited_writes_does_not_send_its_first_write_unchecked(network):
+    """This is the state of a child process after a fork."""
+    parent, child, entries_count = writer(network), client_on(network, network.nodes[0]), network.old_entries_count
+    child._caller.own_writes = parent._caller.own_writes
+    network.place(OLD, None, None)
+    assert_split_brain(network.run(child.put("a", "1")))
+    assert entries_count == network.old_entries_count
+
+
+def test_an_acknowledgement_that_arrives_late_does_not_replace_a_later_one(network):
+    client, late, responses = writer(network), Deferred(), []
+    network.faults.append(lambda received: responses.append(network.answer(received)) or late)
+    Deferred.fromCoroutine(client.put("a", "1"))
+    last = network.run(client.put("b", "1"), 0.1)
+    late.callback(responses[0])
+    network.backends[OLD].apply(RaiseRevision(last.revision - 1))
+    network.place(None, OLD, OLD)
+    assert_split_brain(network.name_for(client))
+
+
+# --- which calls bind the client --------------------------------------------------------------------
+
+
+async def lock_once(client):
+    async with client.lock("nightly"):
+        pass
+
+
+BINDING = {
+    "put": CALLS["put"],
+    "increment": CALLS["increment"],
+    "delete": lambda client: client.delete("name"),
+    "delete_prefix": lambda client: client.delete_prefix("n"),
+    "put in a transaction": lambda client: client.txn([], [Put("a", "1")]),
+    "increment in a transaction": lambda client: client.txn([], [Increment("a")]),
+    "delete in a nested transaction": lambda client: client.txn([], [Txn([], [Delete("name")])]),
+    "otherwise": lambda client: client.txn([Compare("name").version == 0], [], [Put("a", "1")]),
+    "lock": lock_once,
+    "once": run_job,
+}
+NOT_BINDING = {
+    "get": CALLS["get"],
+    "reading transaction": CALLS["reading transaction"],
+    "value that looks like a result": lambda client: client.txn([], [Get("result")]),
+    "failed condition": lambda client: client.put("name", "1", if_absent=True),
+    "failed comparison": lambda client: client.txn([Compare("name").version == 0], [Put("a", "1")]),
+    "delete of a missing key": lambda client: client.delete("missing"),
+    "delete of an empty range": lambda client: client.delete_prefix("missing"),
+    "lease without keys": CALLS["lease"],
+}
+
+
+@pytest.mark.parametrize("name", BINDING)
+def test_a_change_of_keys_binds_the_client(network, name):
+    client = client_on(network)
+    network.run(BINDING[name](client))
+    network.place(None, OLD, OLD)
+    assert_split_brain(network.name_for(client))
+
+
+@pytest.mark.parametrize("name", NOT_BINDING)
+def test_a_call_that_changes_no_key_does_not_bind_the_client(network, name):
+    """Otherwise one read of a restore that was started by mistake would lock the client out of production."""
+    network.backends[RECOVERED].apply(Set(b"result", b'{"put":{},"deleted":1}'))
+    network.place(None, OLD, OLD)
+    client = writer(network)
+    network.place(RECOVERED, None, None)
+    network.run(NOT_BINDING[name](client))
+    assert RECOVERED == client._caller.endpoints.cluster
+    network.place(None, OLD, OLD)
+    assert 2 == network.run(client.increment("counter"))
+
+
+def test_a_write_in_a_batch_binds_the_client(network):
+    client = client_on(network)
+    network.run(client.lease())
+    client._caller.batches.alone_count = 0
+    Deferred.fromCoroutine(client.put("a", "1"))
+    network.run(client.put("b", "1"))
+    assert "/v1/batch" == network.received[-1].path
+    network.place(None, OLD, OLD)
+    assert_split_brain(network.name_for(client))
+
+
+def test_a_cluster_that_was_acceptable_is_refused_after_a_write_to_a_later_one(network):
+    network.place(OLD, None, None)
+    client = writer(network)
+    network.place(RESTORED, None, None)
+    assert RESTORED == network.name_for(client)
+    network.place(RECOVERED, None, None)
+    assert RECOVERED == network.name_for(client)
+    network.backends[OLD].apply(RaiseRevision(REVISIONS[RESTORED]))
+    network.place(OLD, None, None)
+    assert 2 == network.run(client.increment("counter"))
+    network.place(RECOVERED, None, None)
+    assert_split_brain(network.name_for(client))
+
+
+# --- the client continues where it can --------------------------------------------------------------
+
+
+@pytest.mark.parametrize("name", ["get", "put", "watch", "acquire", "once"])
+def test_the_client_continues_after_a_restore(network, name):
+    client = writer(network)
+    network.place(OLD, OLD, RESTORED)
+    result = network.run(CALLS[name](client), 1.0)
+    assert result is not None and not isinstance(result, Exception), result
+    assert RESTORED == client._caller.endpoints.cluster
+
+
+def test_a_user_without_permission_for_the_revision_check_continues_after_a_restore(network):
+    client = writer(network)
+    network.place(RESTORED, None, None)
+    network.override(0, 403, "forbidden", REVISIONS[RESTORED], only_if=lambda received: received.path == "/v1/kv")
+    assert 1 == network.run(client.increment("counter"))
+
+
+@pytest.mark.parametrize("name", ["get", "put"])
+def test_credentials_that_a_restore_has_lost_are_tried_only_once(network, name):
+    """Each further attempt would count as another wrong login."""
+    client = writer(network)
+    network.place(RESTORED, None, None)
+    network.override(0, 401, "unauthorized")
+    network.received.clear()
+    assert isinstance(network.run(CALLS[name](client), 0.1), LoginNeeded)
+    assert 1 == sum(each.method == "GET" for each in network.received)
+
+
+def test_a_cluster_at_exactly_the_revision_of_the_last_write_is_accepted(network):
+    client = writer(network)
+    network.backends[OLD].apply(RaiseRevision(network.backends[RECOVERED].store.revision))
+    network.place(OLD, None, None)
+    assert OLD == network.name_for(client)
+
+
+def test_an_unrelated_cluster_replaces_the_own_one_as_before(network):
+    client = writer(network)
+    network.place(UNRELATED, UNRELATED, UNRELATED)
+    assert 1 == network.run(client.increment("counter"))
+
+
+def test_the_client_continues_when_its_cluster_returns(network):
+    client = writer(network)
+    network.place(None, OLD, OLD)
+    assert_split_brain(network.name_for(client))
+    network.place(RECOVERED, OLD, OLD)
+    assert 2 == network.run(client.increment("counter"))
+
+
+def test_a_call_outlasts_a_restart_of_the_own_node(network):
+    client = writer(network)
+    network.place(None, OLD, OLD)
+    network.clock.callLater(CLIENT_REFUSED_SECONDS / 2, network.place, RECOVERED, OLD, OLD)
+    assert 2 == network.run(client.increment("counter"))
+
+
+def test_an_outage_of_the_own_cluster_is_no_reason_to_restart_the_program(network):
+    client = writer(network)
+    network.place(RECOVERED, OLD, OLD)
+    network.override(0, 503, "no_leader")
+    assert isinstance(network.run(client.put("a", "1"), CLIENT_DEADLINE_SECONDS), Unavailable)
+
+
+def test_a_call_waits_for_a_node_that_is_still_joining_the_restored_cluster(network):
+    client = writer(network)
+    network.place(RESTORED, None, None)
+    network.override(0, 503, "no_leader", revision=0)
+    network.clock.callLater(SOON_SECONDS, network.overrides.clear)
+    assert 1 == network.run(client.increment("counter"), 2 * SOON_SECONDS)
+
+
+def test_the_older_cluster_is_not_checked_while_the_own_one_serves(network):
+    client = writer(network)
+    network.place(RECOVERED, OLD, OLD)
+    client._caller.endpoints.prefer(network.nodes[1])
+    network.received.clear()
+    assert RECOVERED == network.name_for(client)
+    assert ["/v1/kv/name"] * 2 == [each.path for each in network.received]
+
+
+def test_a_client_with_one_endpoint_continues_with_the_members_of_its_cluster(network):
+    network.place(RECOVERED, RECOVERED, RECOVERED)
+    client = writer(network, network.nodes[0])
+    network.place(OLD, RECOVERED, RECOVERED)
+    assert 2 == network.run(client.increment("counter"))
+
+
+# --- nodes that have paused -------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("has_written", [True, False])
+def test_a_paused_node_does_not_move_the_client(network, has_written):
+    client = writer(network) if has_written else client_on(network)
+    assert RECOVERED == network.name_for(client)
+    network.place(None, RESTORED, None)
+    network.override(1, 503, "split_brain", REVISIONS[RESTORED])
+    assert isinstance(network.run(client.get("a"), CLIENT_DEADLINE_SECONDS), Unavailable)
+    if has_written:
+        assert isinstance(network.run(client.put("a", "1"), CLIENT_DEADLINE_SECONDS), Unavailable)
+    assert RECOVERED == client._caller.endpoints.cluster
+
+
+def test_a_write_waits_until_the_own_cluster_ends_its_pause(network):
+    client = writer(network, idempotent=False)
+    network.place(RECOVERED, OLD, OLD)
+    for number in range(3):
+        network.override(number, 503, "split_brain", REVISIONS[network.clusters[network.nodes[number]]])
+    network.clock.callLater(SOON_SECONDS, network.overrides.clear)
+    assert 2 == network.run(client.increment("counter"), 2 * SOON_SECONDS)
+
+
+def test_a_new_client_reads_from_the_cluster_that_serves_but_does_not_write(network):
+    network.place(OLD, RECOVERED, RECOVERED)
+    network.override(0, 503, "split_brain", REVISIONS[OLD])
+    client = client_on(network)
+    assert RECOVERED == network.name_for(client)
+    assert "two_clusters" == network.run(client.put("a", "1")).code
+
+
+# --- locks, jobs, mirrors and watches ---------------------------------------------------------------
+
+
+def test_a_held_lock_is_lost_when_its_lease_runs_out(network):
+    lock, lost = client_on(network).lock("nightly", ttl_seconds=10), []
+    network.run(lock.acquire(), 0.1)
+    lock.on_lost(lambda: lost.append(True))
+    network.place(None, OLD, OLD)
+    network.advance(10)
+    assert [True] == lost
+    assert isinstance(network.run(lock.put("a", "1")), LockLost)
+
+
+def test_a_job_that_waits_for_its_lock_fails(network):
+    network.run(client_on(network).lock("billing/once").acquire(), 0.1)
+    errors = []
+    Deferred.fromCoroutine(run_job(client_on(network))).addBoth(errors.append)
+    network.advance(1)
+    network.place(None, OLD, OLD)
+    network.advance(2 * CLIENT_DEADLINE_SECONDS)
+    assert_split_brain(errors[0].value)
+
+
+def test_the_mirror_of_a_writer_keeps_its_content_and_logs_the_reason(network, caplog):
+    mirror = network.run(writer(network).mirror("").__aenter__())
+    network.place(None, OLD, OLD)
+    network.advance(2 * CLIENT_DEADLINE_SECONDS)
+    assert RECOVERED == mirror["name"].text
+    assert any("restart the program" in line for line in warnings_in(caplog))
+
+
+def test_an_open_watch_leaves_the_older_cluster_after_a_write_to_the_later_one(network):
+    network.place(None, OLD, None)
+    client = client_on(network)
+    mirror = network.run(client.mirror("").__aenter__())
+    network.place(RECOVERED, OLD, None)
+    network.override(1, 503, "no_leader")
+    client._caller._has_checked_clusters = True
+    assert RECOVERED == network.name_for(client)
+    network.run(client.put("a", "1"))
+    network.backends[OLD].apply(Set(b"name", b"changed"))
+    assert OLD == mirror["name"].text
+    network.advance(SOON_SECONDS, 0.05)
+    assert RECOVERED == mirror["name"].text
+
+
+def test_the_mirror_of_a_reader_goes_back_with_one_warning(network, caplog):
+    mirror = network.run(client_on(network).mirror("").__aenter__())
+    network.place(OLD, OLD, OLD)
+    network.advance(SOON_SECONDS, 0.05)
+    assert OLD == mirror["name"].text
+    assert [
+        f"the mirror of '' has gone back from revision 1000001 of cluster {RECOVERED} to revision 11 of cluster {OLD}, "
+        "and now has older data"
+    ] == warnings_in(caplog)
+
+
+def test_a_mirror_follows_a_restore_without_a_warning(network, caplog):
+    mirror = network.run(writer(network).mirror("").__aenter__())
+    network.place(RESTORED, RESTORED, RESTORED)
+    network.advance(SOON_SECONDS, 0.05)
+    assert RESTORED == mirror["name"].text
+    assert [] == warnings_in(caplog)
+
+
+def test_the_watch_of_a_reader_ends_with_a_warning(network, caplog):
+    watch = network.run(client_on(network).watch("name").__aenter__())
+    network.place(OLD, OLD, OLD)
+    assert "bad_revision" == network.run(watch.__anext__()).code
+    assert [
+        f"a watch cannot continue after revision 1000001 of cluster {RECOVERED}: http://node1:11000 belongs to cluster {OLD}, "
+        "which has older data"
+    ] == warnings_in(caplog)
