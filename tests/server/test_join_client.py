@@ -93,11 +93,41 @@ class JoinClientTests(SynchronousTestCase):
             self.answers[N0, "/readyz/leader"] = [answer]
             self.assertEqual(has_leader, self.successResultOf(Deferred.fromCoroutine(self.admission.claim_of(N0))).has_leader)
 
-    def test_first_target_that_responds_is_joined(self) -> None:
-        """The first one may be down."""
-        self.answers[N1, "/status"] = [JoinResponse(200, {"cluster_id": "c"})]
-        self.assertEqual("c", self.successResultOf(Deferred.fromCoroutine(self.admission.cluster_id())))
-        self.assertEqual([(N0, "/status", None), (N1, "/status", None)], self.asked)
+    def member_at(self, target: Address, cluster_id: str = "c", **claim: Any) -> None:
+        """Let a member of this cluster respond at an address."""
+        name = cluster_name(cluster_id).decode()
+        self.answers[target, "/v1/discovery"] = [JoinResponse(200, {"claim": {"cluster": name, **claim}}, name)]
+        self.answers[target, "/status"] = [
+            JoinResponse(200, {"cluster_id": cluster_id, "leader": {"id": "n", "address": "n:1"}}, name)
+        ]
+        self.answers[target, "/v1/cluster/members/node9/id"] = [JoinResponse(200, {"id": "node9"}, name)]
+
+    def test_a_target_that_is_down_is_skipped(self) -> None:
+        self.member_at(N1)
+        self.assertEqual("c", self.successResultOf(Deferred.fromCoroutine(self.admission.choose_cluster())))
+        self.assertEqual((N1, N0), self.admission.targets)
+
+    def test_a_cluster_without_a_majority_is_not_joined(self) -> None:
+        self.member_at(N0, "old", has_leader=False, voters_count=3, is_voter=True)
+        self.member_at(N1)
+        self.assertEqual("c", self.successResultOf(Deferred.fromCoroutine(self.admission.choose_cluster())))
+        self.assertEqual(["/v1/discovery"], [path for target, path, _ in self.asked if target == N0])
+
+    def test_a_cluster_that_is_electing_its_leader_counts(self) -> None:
+        self.member_at(N0, "production", has_leader=False, has_majority=True)
+        self.member_at(N1, "staging")
+        self.assertNoResult(Deferred.fromCoroutine(self.admission.choose_cluster()))
+        self.assertIn("lead to 2 clusters", self.words[0])
+
+    def test_an_address_that_changes_its_owner_meanwhile_is_not_joined(self) -> None:
+        self.member_at(N0)
+        self.answers[N0, "/status"] = [JoinResponse(200, {"cluster_id": "staging"})]
+        self.assertNoResult(Deferred.fromCoroutine(self.admission.choose_cluster()))
+
+    def test_a_proxy_may_require_a_login_for_discovery(self) -> None:
+        self.member_at(N0)
+        self.answers[N0, "/v1/discovery"] = [JoinResponse(401, {})]
+        self.assertEqual("c", self.successResultOf(Deferred.fromCoroutine(self.admission.choose_cluster())))
 
     def test_a_learner_does_not_ask_strangers(self) -> None:
         """Their refusal would end its process."""
@@ -112,9 +142,10 @@ class JoinClientTests(SynchronousTestCase):
         """The dashboard of a joining node shows them."""
         answers: dict[str, str] = {}
         admission = JoinClient(self.clock, self.ask, (N0, N1), "node9", "n9:12000", answers=answers)
+        self.member_at(N1)
         no_leader = JoinResponse(503, {"detail": "there is no leader"})
         self.answers[N1, "/join"] = [JoinResponse(404, {}), no_leader, JoinResponse(200, {})]
-        joining = Deferred.fromCoroutine(admission.ask_to_join(lambda: True))
+        joining = Deferred.fromCoroutine(admission.ask_to_join(lambda: True, "c"))
         refused = "Connection was refused by other side."
         self.assertEqual({"n0:11000": refused, "n1:11000": "/join: 404 (not a response of hraft)"}, answers)
         self.clock.advance(FIRST_PAUSE_SECONDS)
@@ -126,16 +157,17 @@ class JoinClientTests(SynchronousTestCase):
     @pytest.mark.scenario("M20")
     def test_unreachable_targets_are_tried_again(self) -> None:
         """Nodes are started in any order."""
-        found_later = JoinResponse(200, {"cluster_id": "c"})
-        self.answers[N0, "/status"] = [REFUSED, JoinResponse(503, {}), JoinResponse(200, {}), JoinResponse(404, {}), found_later]
-        found = Deferred.fromCoroutine(self.admission.cluster_id())
+        self.member_at(N0)
+        for path in ("/v1/discovery", "/status"):
+            self.answers[N0, path][:0] = [REFUSED, JoinResponse(503, {}), JoinResponse(200, {}), JoinResponse(404, {})]
+        found = Deferred.fromCoroutine(self.admission.choose_cluster())
         self.assertNoResult(found)
         self.clock.pump([0.1] * 50)
         self.assertEqual("c", self.successResultOf(found))
 
     def test_failures_are_logged_every_ten_seconds(self) -> None:
         """At the first failure and every ten seconds: a log of a node that waits a week is not a gigabyte."""
-        found = Deferred.fromCoroutine(self.admission.cluster_id())
+        found = Deferred.fromCoroutine(self.admission.choose_cluster())
         self.assertEqual(1, len(self.words))
         self.assertIn("n0:11000: Connection was refused", self.words[0])
         self.assertIn("n1:11000: Connection was refused", self.words[0])
@@ -147,7 +179,7 @@ class JoinClientTests(SynchronousTestCase):
 
     def test_delay_between_attempts_is_limited(self) -> None:
         """The back-off is capped: a cluster that comes up is joined within seconds."""
-        found = Deferred.fromCoroutine(self.admission.cluster_id())
+        found = Deferred.fromCoroutine(self.admission.choose_cluster())
         self.clock.pump([0.1] * 600)
         before = len(self.asked)
         self.clock.pump([LONGEST_PAUSE_SECONDS])
@@ -157,21 +189,24 @@ class JoinClientTests(SynchronousTestCase):
 
     def test_request_has_address_and_id(self) -> None:
         """And says that its log is empty, so that a wiped disk under an old id can be told (D19)."""
+        self.member_at(N0)
         self.answers[N0, "/join"] = [JoinResponse(200, {})]
-        self.successResultOf(Deferred.fromCoroutine(self.admission.ask_to_join(lambda: True)))
-        self.assertEqual([(N0, "/join", {"addr": "n9:12000", "id": "node9", "empty_log": True})], self.asked)
+        self.successResultOf(Deferred.fromCoroutine(self.admission.ask_to_join(lambda: True, "c")))
+        self.assertEqual([(N0, "/join", {"addr": "n9:12000", "id": "node9", "empty_log": True})], self.asked[1:])
 
     def test_only_learners_say_that_they_are_learners(self) -> None:
         """Members of earlier releases do not know the field."""
+        self.member_at(N0)
         self.answers[N0, "/join"] = [JoinResponse(200, {})]
         admission = JoinClient(self.clock, self.ask, (N0,), "node9", "n9:12000", is_learner=True)
-        self.successResultOf(Deferred.fromCoroutine(admission.ask_to_join(lambda: True)))
+        self.successResultOf(Deferred.fromCoroutine(admission.ask_to_join(lambda: True, "c")))
         self.assertEqual({"addr": "n9:12000", "id": "node9", "empty_log": True, "learner": True}, self.asked[-1][2])
 
     def test_missing_leader_is_temporary(self) -> None:
         """503 is a matter of time."""
+        self.member_at(N0)
         self.answers[N0, "/join"] = [JoinResponse(503, {"detail": "the cluster has no leader"}), JoinResponse(202, {})]
-        joined = Deferred.fromCoroutine(self.admission.ask_to_join(lambda: True))
+        joined = Deferred.fromCoroutine(self.admission.ask_to_join(lambda: True, "c"))
         self.assertIn("503 the cluster has no leader", self.words[0])
         self.clock.pump([0.1] * 5)
         self.successResultOf(joined)
@@ -180,13 +215,16 @@ class JoinClientTests(SynchronousTestCase):
     def test_node_that_has_received_entries_does_not_join_as_empty(self) -> None:
         """A try that was lost on the way back made it a member, and it is fed. It must not go on saying that its log is empty,
         nor is it the wiped voter that it is taken for, for what it said before: it gave up, and a voter was missing."""
-        is_empty = [True, True, True, False]  # Said to n0, to n1, and to n0 again, which answers too late.
+        self.member_at(N0)
+        is_empty = [True, True, False]  # Sent twice, and the second response comes too late.
         self.answers[N0, "/join"] = [
             JoinResponse(503, {}),
             JoinResponse(409, {"detail": "its log is empty"}),
             JoinResponse(200, {}),
         ]
-        joined = Deferred.fromCoroutine(self.admission.ask_to_join(lambda: is_empty.pop(0) if len(is_empty) > 1 else is_empty[0]))
+        joined = Deferred.fromCoroutine(
+            self.admission.ask_to_join(lambda: is_empty.pop(0) if len(is_empty) > 1 else is_empty[0], "c")
+        )
         self.clock.pump([0.1] * 5)
         self.successResultOf(joined)
         said = [request["empty_log"] for target, _, request in self.asked if target == N0 and request]
@@ -195,16 +233,17 @@ class JoinClientTests(SynchronousTestCase):
     @pytest.mark.scenario("D19")
     def test_permanent_rejection_ends_the_start(self) -> None:
         """The error has the text of the member."""
+        self.member_at(N0)
         for code in (400, 403, 409):
             self.answers[N0, "/join"] = [JoinResponse(code, {"detail": "node9 was removed; use a new id"})]
-            joined = Deferred.fromCoroutine(self.admission.ask_to_join(lambda: True))
+            joined = Deferred.fromCoroutine(self.admission.ask_to_join(lambda: True, "c"))
             refusal = self.failureResultOf(joined, ChangeRefused)
             self.assertIn("n0:11000 rejected the join of node9", str(refusal.value))
             self.assertIn("use a new id", str(refusal.value))
 
     def test_node_of_another_cluster_is_rejected(self) -> None:
         """A directory of one cluster never goes into another."""
-        self.answers[N0, "/status"] = [JoinResponse(200, {"cluster_id": "theirs"})]
+        self.member_at(N0, "theirs")
         checked = Deferred.fromCoroutine(self.admission.check_cluster("ours"))
         self.assertIn("theirs", str(self.failureResultOf(checked, WrongPeer).value))
 

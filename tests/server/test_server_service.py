@@ -134,7 +134,7 @@ def test_stop_while_checking_join_is_no_failure(tmp_path: Path) -> None:
             service.startService()
         # It asks each address for the members and for a claim, and looks whether the original of its data runs at its own.
         assert len(reactor.tcpClients) == 5 * bool(words)
-        assert (service._site.api is service._startup_api) == bool(words), "a write may go to a cluster that was not meant"
+        assert service.node._pause.is_undecided == bool(words), "a write may go to a cluster that was not meant"
         service.stopService()
         reactor.pump([1.0] * 30)
     assert halted == []

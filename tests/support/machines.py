@@ -6,25 +6,31 @@ Unlike the simulator's worlds, these nodes go through the start of `twist hraft`
 from __future__ import annotations
 
 import re
+from collections import deque
 from contextlib import ExitStack
 from functools import partial
+from heapq import heappop, heappush
+from itertools import count
 from random import Random
 from types import SimpleNamespace
 from unittest.mock import patch
 
 from twisted.internet import error
 from twisted.internet.address import IPv4Address
+from twisted.internet.base import DelayedCall
 from twisted.internet.defer import succeed
-from twisted.internet.task import Clock, Cooperator
+from twisted.internet.task import Cooperator
 from twisted.internet.testing import AccumulatingProtocol, StringTransport
 from twisted.python.failure import Failure
 
+from hraft.errors import HraftError
 from hraft.server.options import parse_options
 from hraft.server.service import HraftService
 from tests.support.simulated_thread import SimulatedThread
 
 HTTP_PORT, RAFT_PORT = 11000, 12000
 _LATENCY_SECONDS = 0.001
+_RETRANSMISSION_SECONDS = 0.2
 
 
 class _Thread(SimulatedThread):
@@ -36,56 +42,81 @@ class _Thread(SimulatedThread):
 
 
 class _End(StringTransport):
-    """One end of a connection. `process` is None for a client outside of the nodes."""
+    """One end of a connection. During a partition, its data waits, as TCP retransmits it."""
 
-    def __init__(self, clock, process, protocol):
+    def __init__(self, network, process, protocol):
         super().__init__(lenient=True)
-        self._clock, self._process, self._protocol = clock, process, protocol
+        self._network, self.process, self._protocol = network, process, protocol
         self.other = None
         self._is_lost = False
+        #: The data on its way to this end. None stands for the end of the connection.
+        self._arriving = deque()
 
     def write(self, data):
         if not self.disconnecting:
-            self._clock.callLater(_LATENCY_SECONDS, self.other.receive, bytes(data))
+            self.other._expect(bytes(data))
 
     def writeSequence(self, pieces):
         self.write(b"".join(pieces))
 
     def loseConnection(self):
-        self.disconnecting = True
-        for end in (self, self.other):
-            self._clock.callLater(_LATENCY_SECONDS, end.lose)
+        if not self.disconnecting:
+            self.disconnecting = True
+            self.process.callLater(_LATENCY_SECONDS, self._lose)
+            self.other._expect(None)
 
     abortConnection = loseConnection
 
-    @property
-    def _is_read(self):
-        return not self._is_lost and (self._process is None or self._process.is_running)
+    def _expect(self, data):
+        self._arriving.append(data)
+        if len(self._arriving) == 1:
+            self.process.callLater(_LATENCY_SECONDS, self._receive)
 
-    def receive(self, data):
-        if self._is_read:
-            self._protocol.dataReceived(data)
+    def _receive(self):
+        if self._is_lost:
+            return
+        hosts = self.process.host, self.other.process.host
+        if hosts in self._network.cuts and hosts[::-1] in self._network.cuts:
+            self.process.callLater(_RETRANSMISSION_SECONDS, self._receive)
+            return
+        arrived, self._arriving = self._arriving, deque()
+        for data in arrived:
+            if data is None:
+                self._lose()
+            elif self.process.is_running and not self._is_lost:
+                self._protocol.dataReceived(data)
 
-    def lose(self):
-        if self._is_read:
+    def _lose(self):
+        if self.process.is_running and not self._is_lost:
             self._is_lost = True
             self._protocol.connectionLost(Failure(error.ConnectionDone()))
 
 
 class Process:
-    """One run of a node, and its reactor. `last_words` is the reason if the node has ended by itself."""
+    """One run of a node or a client, and its reactor. `last_words` is the reason if the node has ended by itself."""
 
     def __init__(self, network, host):
         self._network, self.host = network, host
-        self.seconds = network.clock.seconds
+        self.seconds = network.seconds
         self.is_running = True
+        #: As after SIGSTOP: the kernel accepts connections, but the process does nothing.
+        self.is_frozen = False
+        self.overdue_calls = []
         self.last_words = ""
         self.service = None
         self.factories = {}
         self.ends = []
 
     def callLater(self, seconds, function, *arguments, **keywords):
-        return self._network.clock.callLater(seconds, lambda: self.is_running and function(*arguments, **keywords))
+        schedule = partial(self._network.schedule, self)
+        call = DelayedCall(self.seconds() + seconds, function, arguments, keywords, lambda _: None, schedule, self.seconds)
+        schedule(call)
+        return call
+
+    def thaw(self):
+        self.is_frozen = False
+        while self.overdue_calls:
+            self._network.schedule(self, self.overdue_calls.pop())
 
     def connectTCP(self, host, port, factory, timeout=30, bindAddress=None):
         address = IPv4Address("TCP", host, port)
@@ -118,41 +149,69 @@ class Process:
             self.is_running, self.last_words = False, last_words
             for end in self.ends:
                 end.loseConnection()
-            self.service._directory.close()
+            if self.service is not None:
+                self.service._directory.close()
 
 
 class Network(ExitStack):
-    """The machines. No connection can be made from the first to the second host of a pair in `cuts`, and nothing reports that."""
+    """The machines. No connection can be made from the first to the second host of a pair in `cuts`, and nothing reports that.
+
+    If the pair is there in both directions, existing connections carry no data either.
+    """
 
     def __init__(self, seed=""):
         super().__init__()
         chance = Random(seed)
         self.enter_context(patch("hraft.server.service.Random", lambda: Random(chance.random())))
         self.enter_context(patch("os.urandom", chance.randbytes))  # The ids of clusters and processes.
-        self.clock = Clock()
+        self._now_seconds = 0.0
         self.cuts = set()
+        self._calls = []
+        self._serials = count()
+        #: The machine of the clients, which can reach all nodes.
+        self.outside = Process(self, "10.0.0.99")
         #: The last process of each host.
         self.processes = {}
         self.enter_context(patch("hraft.server.service.listen", Process.listen))
         self.enter_context(patch("hraft.server.service.WorkerThread", _Thread))
         # treq sends the body of a request with this function, which uses the global reactor.
-        cooperator = Cooperator(scheduler=partial(self.clock.callLater, 0))
+        cooperator = Cooperator(scheduler=partial(self.outside.callLater, 0))
         self.enter_context(patch("twisted.internet.task.cooperate", cooperator.cooperate))
 
+    def seconds(self):
+        return self._now_seconds
+
     def start(self, host, directory, *options):
-        """Run `twist hraft` on a host, which is an IP address."""
+        """Run `twist hraft` on a host, which is an IP address. Raises HraftError if the node refuses to start."""
         process = self.processes[host] = Process(self, host)
         words = ["--haddr", f"{host}:{HTTP_PORT}", "--raddr", f"{host}:{RAFT_PORT}", *options, str(directory)]
         process.service = HraftService(process, parse_options(words), halt=process.kill)
         self.callback(process.kill)
-        process.service.startService()
+        try:
+            process.service.startService()
+        except HraftError as refusal:
+            process.kill(str(refusal))
+            raise
         return process
 
     def run(self, seconds):
-        end = self.clock.seconds() + seconds
-        while self.clock.calls and (due := min(call.getTime() for call in self.clock.calls)) <= end:
-            self.clock.advance(max(0.0, due - self.clock.seconds()))
-        self.clock.advance(max(0.0, end - self.clock.seconds()))
+        end = self._now_seconds + seconds
+        while self._calls and self._calls[0][0] <= end:
+            due, _, process, call = heappop(self._calls)
+            self._now_seconds = max(self._now_seconds, due)
+            if not (process.is_running and call.active()):
+                continue
+            if process.is_frozen:
+                process.overdue_calls.append(call)
+            elif call.getTime() > self._now_seconds:  # It was postponed.
+                self.schedule(process, call)
+            else:
+                call.called = 1
+                call.func(*call.args, **call.kw)
+        self._now_seconds = end
+
+    def schedule(self, process, call):
+        heappush(self._calls, (call.getTime(), next(self._serials), process, call))
 
     def connect(self, process, host, port, build_protocol):
         """Return whether the connection was accepted."""
@@ -162,11 +221,10 @@ class Network(ExitStack):
         if accepted is None:
             return False
         protocol = build_protocol()
-        near, far = _End(self.clock, process, protocol), _End(self.clock, server, accepted)
+        near, far = _End(self, process, protocol), _End(self, server, accepted)
         near.other, far.other = far, near
         server.ends.append(far)
-        if process is not None:
-            process.ends.append(near)
+        process.ends.append(near)
         accepted.makeConnection(far)
         protocol.makeConnection(near)
         return True
@@ -174,7 +232,7 @@ class Network(ExitStack):
     def send(self, host, method, path):
         """Send a request without a body. The `data` of the result collects the response."""
         client = AccumulatingProtocol()
-        if self.connect(None, host, HTTP_PORT, lambda: client):
+        if self.connect(self.outside, host, HTTP_PORT, lambda: client):
             client.transport.write(f"{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n".encode())
         return client
 
@@ -183,4 +241,9 @@ class Network(ExitStack):
         clients = [self.send(host, "PUT", "/v1/kv/probe") for host in self.processes]
         self.run(seconds)
         acknowledged = [client.data for client in clients if client.data.startswith(b"HTTP/1.1 20")]
-        return {re.search(rb"X-Hraft-Cluster: (\w+)", response)[1] for response in acknowledged}
+        return set(map(cluster_in, acknowledged))
+
+
+def cluster_in(response):
+    """Return the name of the cluster that has sent an HTTP response."""
+    return re.search(rb"X-Hraft-Cluster: (\w+)", response)[1].decode()

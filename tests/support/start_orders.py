@@ -1,88 +1,146 @@
-"""The judge of starts after `hraft restore` or `hraft recover` on one, two or all nodes.
+"""A test oracle for split brain: restores and recoveries on any nodes, in any order, while the old nodes run or come back.
 
-A case says what is in the directory of each node, in which order the nodes start, and which of them cannot reach each other at
-first. Ten seconds after they can, exactly one cluster acknowledges writes.
+A `Case` describes the machines and what happens to them. `check` runs it with whole nodes on a simulated network. It does not
+know the rule that the nodes apply. It writes a new key at every node again and again, and asserts what an operator relies on:
+
+1. Of clusters that name each other in --join, at most one serves ten seconds after they can communicate.
+2. No cluster replaces one that has served. If two have served, both are still there, and neither serves.
+3. If none serves, and the operator stops all clusters but one, that one serves within ten seconds, with all its writes.
+4. A client with all endpoints never gets a lower revision than that of its last write. Fencing tokens are revisions.
+5. A node that has shut down never serves again, although a supervisor restarts each node after any exit code.
 """
 
 from __future__ import annotations
 
+import json
 import shutil
-from itertools import permutations, product
+from collections import defaultdict
+from contextlib import suppress
+from itertools import count, permutations, product
 from pathlib import Path
+from random import Random
 from typing import NamedTuple
+from unittest.mock import patch
+
+from twisted.internet.defer import Deferred
 
 from hraft.cli.backup.recovery import planned_recovery, restore
-from tests.support.machines import HTTP_PORT, RAFT_PORT, Network
+from hraft.client.client import Client
+from hraft.client.drivers.twisted import TwistedDriver, pooled_http_client
+from hraft.client.errors import ClientError
+from hraft.client.isolation import tls_files
+from hraft.errors import HraftError
+from hraft.http.messages import cluster_name
+from tests.support.machines import HTTP_PORT, RAFT_PORT, Network, cluster_in
 
-#: What a directory contains: a restored backup, the result of `hraft recover`, a copy of the first node's new directory, the data
-#: of the old cluster, or nothing.
-RESTORED, RECOVERED, COPIED, OLD, EMPTY = "R", "V", "C", "o", "-"
+#: What a directory contains: the newest backup, an older backup, the result of `hraft recover`, a copy of the first node's new
+#: directory, the data of the old cluster, or nothing.
+RESTORED, RESTORED_OLDER, RECOVERED, COPIED, OLD, EMPTY = "R", "B", "V", "C", "o", "-"
+NEW_CLUSTERS = (RESTORED, RESTORED_OLDER, RECOVERED, COPIED)
 PATIENCE_SECONDS = 10.0
+#: What happens to the nodes with old data while the others start, and for some seconds afterwards:
+#: - `restarted`: they were killed, and start in their turn
+#: - `returning`: they were killed, and start later
+#: - `lost`: they were killed, and never start again
+#: - `running`: they keep running, so the restore is a mistake
+#: - `cut`, `frozen`: they keep running behind a partition, or are suspended; they are never restarted
+OLD_NODES = ("restarted", "returning", "lost", "running", "cut", "frozen")
+#: Most of the CPU time of a case goes into ticks and heartbeats, so its nodes have fewer of them.
+_TICK_MILLISECONDS = 100
+_TIMING = ("--election-timeout", "1000")
 
 
 class Case(NamedTuple):
-    #: One letter for each node.
+    #: One letter for each machine. The first `old_count` machines had the voters of the old cluster.
     directories: str
-    #: The nodes in the order of their starts.
+    old_count: int
+    old_nodes: str
+    #: The machines in the order of their starts.
     order: tuple[int, ...]
     pause_seconds: float = 0.0
-    #: The side of a partition that each node is on at first.
+    #: The side of a partition that each machine is on at first.
     sides: str = ""
-    #: `all`: --bootstrap-expect, and --join with all nodes. `first`: as in hraftd, the others have --join with the first node.
+    #: See `options_of`.
     joins: str = "all"
+    #: Whether clients write before all nodes can communicate.
+    is_written: bool = True
+    #: Which cluster the operator keeps if none serves: the one on the first or the last machine.
+    kept: int = 0
 
     def __str__(self):
-        return f"{self.directories}_{''.join(map(str, self.order))}_{self.pause_seconds}_{self.sides}_{self.joins}"
+        return "_".join(map(str, self._replace(order="".join(map(str, self.order)))))
 
 
 def host_of(number):
     return f"10.0.0.{number + 1}"
 
 
-def options_of(number, count, joins="all"):
-    if joins == "first":
-        return ["--join", f"{host_of(0)}:{HTTP_PORT}"] if number else []
-    return ["--bootstrap-expect", str(count), "--join", ",".join(f"{host_of(each)}:{HTTP_PORT}" for each in range(count))]
+def join(*numbers):
+    return ["--join", ",".join(f"{host_of(number)}:{HTTP_PORT}" for number in numbers)]
 
 
-def cases_of_three():
-    """Return each case with three nodes."""
-    starts = [((0, 1, 2), 0.0), *product(permutations(range(3)), (0.002, 1.5))]
+def options_of(number, old_count, joins="all", is_empty=False):
+    """Return the options of a node.
+
+    - `all`: every node has the addresses of all old machines, and at least three, as in deploying.md.
+    - `first`: as in hraftd, the first node has no --join, and the others have its address.
+    - `mixed`: like `all`, but nodes without data only have the address of the first node.
+    """
+    if joins == "first" or (joins == "mixed" and is_empty):
+        return join(0) if number else []
+    addresses_count = max(3, old_count)
+    return ["--bootstrap-expect", str(addresses_count), *join(*range(addresses_count))]
+
+
+def all_cases():
+    """Return each layout with each behaviour of the old nodes and each kind of --join.
+
+    The order of starts, the pauses, the partitions and the operator's choice are drawn, with the case as the seed.
+    """
+    of_three = ["".join(letters) for letters in product("Ro-", repeat=3) if "R" in letters]
+    of_three += ["Voo", "oVo", "VVo", "VVV", "V--", "RB-", "BRo", "VBo", "RCC", "RCo"]
+    layouts = [(directories, 3) for directories in (*of_three, "Voo--", "Roo-", "RR---")]
+    layouts += [(directories, 1) for directories in ("oR", "oB", "oR--", "oRB", "VR")]
+    layouts += [(directories, 5) for directories in ("R-ooo", "V--oo", "V-Voo", "RRRRR", "Voooo--", "Roooo----")]
     cases = []
-    for new, (order, pause_seconds), sides in product((RESTORED, RECOVERED), starts, ("", "abc", "abb", "bab", "bba")):
-        for letters in map("".join, product((new, OLD, EMPTY), repeat=3)):
-            if new in letters:
-                cases.append(Case(letters, order, pause_seconds, sides))
-            # With other data, the first node decides alone, and the cluster that it belongs to may have no majority.
-            if letters[0] == new and OLD not in letters:
-                cases.append(Case(letters, order, pause_seconds, sides, "first"))
-    return cases
+    for (directories, old_count), old_nodes, joins, is_written in product(
+        layouts, OLD_NODES, ("all", "first", "mixed"), (True, False)
+    ):
+        if OLD not in directories and old_nodes != "restarted":
+            continue
+        if joins == "mixed" and not (EMPTY in directories and directories[0] in NEW_CLUSTERS):
+            continue
+        if joins == "first" and directories[0] == EMPTY:  # That node would create an unrelated cluster.
+            continue
+        # Without old nodes, only the order and the partitions make the cases differ.
+        for draw in range(1 if OLD in directories else 3):
+            chance = Random(f"{directories} {old_nodes} {joins} {is_written} {draw}")
+            order = tuple(chance.sample(range(len(directories)), len(directories)))
+            has_sides = old_nodes == "restarted" and chance.random() < 0.6
+            sides = "".join(chance.choices("abc", k=len(directories))) if has_sides else ""
+            pause_seconds, kept = chance.choice((0.0, 0.002, 1.5)), chance.choice((0, -1))
+            cases.append(Case(directories, old_count, old_nodes, order, pause_seconds, sides, joins, is_written, kept))
+    return list(dict.fromkeys(cases))
 
 
-def cases_of_five():
-    """Return cases in which both sides of a partition may grow to several voters."""
-    directories = ("R-R--", "R--R-", "RRR--", "R-ooo", "V-Voo", "RRRRR")
-    orders = ((0, 1, 2, 3, 4), (4, 3, 2, 1, 0))
-    return [Case(*each) for each in product(directories, orders, (0.0, 1.5), ("", "aabbb", "aaabb", "aabbc"))]
-
-
-def write_old_cluster(folder: Path, count: int) -> Path:
-    """Leave the directories of a cluster in a folder, and its backup."""
+def write_old_cluster(folder: Path, voters_count: int) -> Path:
+    """Leave the directories of a cluster in a folder, with an older and a newer backup."""
     with Network() as network:
-        for number in range(count):
-            network.start(host_of(number), folder / str(number), *options_of(number, count))
+        for number in range(voters_count):
+            network.start(host_of(number), folder / str(number), *options_of(number, voters_count, "first"))
         network.run(5.0)
-        assert all(len(process.service.node.status().configuration.voters) == count for process in network.processes.values())
-        assert len(network.writing_clusters(1.0)) == 1
-        backup = network.processes[host_of(0)].service.node.backup()
-        (folder / "backup.jsonl").write_bytes(b"".join(backup.parts))
+        nodes = [process.service.node for process in network.processes.values()]
+        assert all(len(node.status().configuration.voters) == voters_count for node in nodes)
+        for name in ("older", "backup"):
+            assert len(network.writing_clusters(1.0)) == 1
+            (folder / f"{name}.jsonl").write_bytes(b"".join(nodes[0].backup().parts))
     return folder
 
 
-def prepare(old: Path, directory: Path, number: int, letter: str) -> None:
+def prepare(old: Path, directory: Path, number: int, letter: str | None) -> None:
     address = f"{host_of(number)}:{RAFT_PORT}"
-    if letter == RESTORED:
-        restore(str(old / "backup.jsonl"), str(directory), address, address)
+    if letter in (RESTORED, RESTORED_OLDER):
+        restore(str(old / ("backup.jsonl" if letter == RESTORED else "older.jsonl")), str(directory), address, address)
     elif letter == RECOVERED:
         planned_recovery(str(old / str(number)), None).carry_out(str(directory))
     elif letter == COPIED:
@@ -91,39 +149,196 @@ def prepare(old: Path, directory: Path, number: int, letter: str) -> None:
         shutil.copytree(old / str(number), directory)
 
 
-def judge(case: Case, old: Path, folder: Path) -> None:
-    """Play a case with the data of `write_old_cluster`."""
-    count = len(case.directories)
-    with Network(str(case)) as network:
+class Run:
+    """The machines of one case, their supervisor, and the clients. A cluster is known by its name, or a copy by its machine."""
+
+    def __init__(self, case, network, folder):
+        self._case, self._network, self._folder = case, network, folder
+        #: The machines whose node is restarted whenever it has ended.
+        self.supervised = set()
+        #: The machines whose node has shut down because of a related cluster.
+        self.shut_down = set()
+        #: The keys that each cluster has acknowledged.
+        self.written = defaultdict(list)
+        self._pending = []
+        self._serials = count()
+        self._client = None
+        self._client_write = None
+        self.client_revisions = []
+
+    def process(self, number):
+        return self._network.processes.get(host_of(number))
+
+    def start(self, number, options=None):
+        case = self._case
+        if options is None:
+            options = options_of(number, case.old_count, case.joins, case.directories[number] == EMPTY)
+        self.supervised.add(number)
+        with suppress(HraftError):
+            self._network.start(host_of(number), self._folder / str(number), *_TIMING, *options)
+
+    def stop(self, numbers):
+        for number in numbers:
+            self.supervised.discard(number)
+            self.process(number).kill()
+
+    def cluster_of(self, number):
+        """Return the cluster of a running node that has data, or None."""
+        process = self.process(number)
+        node = process.service.node if process is not None and process.is_running else None
+        if node is None or node.has_empty_log:
+            return None
+        name = cluster_name(node.cluster_id).decode()
+        return f"{name} at {number}" if self._case.directories[number] == COPIED else name
+
+    def clusters(self):
+        """Return the machines of each cluster in which a majority of the voters runs."""
+        machines = defaultdict(list)
+        for number in range(len(self._case.directories)):
+            machines[self.cluster_of(number)].append(number)
+        machines.pop(None, None)
+
+        def has_majority(numbers):
+            statuses = [self.process(number).service.node.status() for number in numbers]
+            voters = max(statuses, key=lambda status: status.last.index).configuration.voters
+            return 2 * sum(status.node_id in voters for status in statuses) > len(voters)
+
+        return {cluster: numbers for cluster, numbers in machines.items() if has_majority(numbers)}
+
+    def run(self, seconds, is_writing=True):
+        """Let time pass, and return the clusters that have acknowledged a write which was sent in this time."""
+        first_serial, end = next(self._serials), self._network.seconds() + seconds
+        serving = set()
+        while (left_seconds := end - self._network.seconds()) > 1e-9:
+            self._restart_ended_nodes()
+            if is_writing:
+                self._write()
+            self._network.run(min(1.0, left_seconds))
+            for number, cluster, serial, client in self._pending:
+                if client.data.startswith(b"HTTP/1.1 20"):
+                    assert number not in self.shut_down, "a node serves although it has shut down before"
+                    cluster = cluster or cluster_in(client.data)
+                    self.written[cluster].append(f"w{serial}")
+                    if serial > first_serial:
+                        serving.add(cluster)
+            self._pending = [each for each in self._pending if not each[3].data and not each[3].closed]
+        return serving
+
+    def _restart_ended_nodes(self):
+        for number in sorted(self.supervised):
+            process = self.process(number)
+            if not process.is_running:
+                if "only one may serve" in process.last_words:
+                    assert process.service.is_refused, "systemd would start the node again"
+                    self.shut_down.add(number)
+                self.start(number)
+
+    def _write(self):
+        for number in range(len(self._case.directories)):
+            if self.process(number) is not None and self.process(number).is_running:
+                serial = next(self._serials)
+                client = self._network.send(host_of(number), "PUT", f"/v1/kv/w{serial}")
+                self._pending.append((number, self.cluster_of(number), serial, client))
+        if self._client is None:
+            outside = self._network.outside
+            http_client, pool = pooled_http_client(outside, tls_files("", None, None, None))
+            driver = TwistedDriver(outside, http_client, pool, seconds=outside.seconds, chance=Random(str(self._case)).random)
+            endpoints = [f"{host_of(number)}:{HTTP_PORT}" for number in range(len(self._case.directories))]
+            self._client = Client(driver, endpoints, deadline_seconds=3.0)
+        if self._client_write is None or self._client_write.called:
+            self._client_write = Deferred.fromCoroutine(self._write_with_client())
+
+    async def _write_with_client(self):
+        with suppress(ClientError):
+            self.client_revisions.append((await self._client.put("client", "")).revision)
+
+    def assert_has_all_writes(self, cluster, number):
+        client = self._network.send(host_of(number), "GET", "/v1/kv?prefix=w&keys_only&limit=1000")
+        self._network.run(0.5)
+        assert client.data.startswith(b"HTTP/1.1 200"), client.data
+        keys = {pair["key"] for pair in json.loads(client.data.partition(b"\r\n\r\n")[2])["kvs"]}
+        assert set() == set(self.written[cluster]) - keys, "acknowledged writes are missing"
+
+
+def check(case: Case, old: Path, folder: Path) -> None:
+    """Run a case with the data of `write_old_cluster`, and assert the five properties."""
+    machines = range(len(case.directories))
+    with Network(str(case)) as network, patch("hraft.server.options.TICK_MILLISECONDS", _TICK_MILLISECONDS):
+        run = Run(case, network, folder)
+        old_machines = [number for number in machines if case.directories[number] == OLD]
+        if case.old_nodes in ("running", "cut", "frozen"):
+            _run_old_cluster(case, run, old, folder)
         for number, letter in enumerate(case.directories):
-            prepare(old, folder / str(number), number, letter)
-        for one, other in permutations(range(len(case.sides)), 2):
-            if case.sides[one] != case.sides[other]:
+            if not (folder / str(number)).exists():
+                prepare(old, folder / str(number), number, letter)
+        # If the old cluster has lost its majority, it does not work any more, and the restore is meant to replace it.
+        run.written = defaultdict(list, {cluster: run.written[cluster] for cluster in run.clusters()})
+
+        sides = case.sides
+        if case.old_nodes == "cut":
+            sides = "".join("o" if letter == OLD else "n" for letter in case.directories)
+        for one, other in permutations(range(len(sides)), 2):
+            if sides[one] != sides[other]:
                 network.cuts.add((host_of(one), host_of(other)))
-        writers = set()
+        for number in old_machines if case.old_nodes == "frozen" else ():
+            run.process(number).is_frozen = True
         for number in case.order:
-            network.start(host_of(number), folder / str(number), *options_of(number, count, case.joins))
-            if case.pause_seconds:
-                writers |= network.writing_clusters(case.pause_seconds)
-        if case.sides:
-            # A joining node tries the addresses in turn, so with five of them it needs long to find its side.
-            network.run(7.0 if count == 3 else 90.0)
-            network.cuts.clear()
-        for seconds in (0.02, 0.08, 0.4, 0.5, 1.0, 2.0, PATIENCE_SECONDS - 4.0):
-            writers |= network.writing_clusters(seconds)
-        assert len(network.writing_clusters(1.0)) == 1
-        # Copies of a directory have the name of their cluster in common.
-        nodes = [process.service.node for process in network.processes.values() if process.is_running]
-        assert sum(node is not None and node.leader_id == node.node_id for node in nodes) == 1
+            if number not in old_machines or case.old_nodes == "restarted":
+                run.start(number)
+                run.run(case.pause_seconds, case.is_written)
+        if sides or case.old_nodes != "restarted":
+            run.run(12.0, case.is_written)
 
-        # An old majority starts without asking, and nodes that list only the first one do not know of each other.
-        could_know = not case.sides and 2 * case.directories.count(OLD) < count and (case.joins == "all" or case.order[0] == 0)
-        if could_know:
-            assert len(writers) == 1, "two clusters have acknowledged writes, although their nodes could reach each other"
+        network.cuts.clear()
+        for number in case.order:
+            if number in old_machines and case.old_nodes == "frozen":
+                run.process(number).thaw()
+            elif number in old_machines and case.old_nodes == "returning":
+                run.start(number)
+                run.run(case.pause_seconds, case.is_written)
+        run.run(PATIENCE_SECONDS, case.is_written)
+        _check_outcome(case, run, folder)
+        if COPIED not in case.directories:  # Copies of a directory have the same name, so a client cannot tell them apart.
+            assert sorted(set(run.client_revisions)) == run.client_revisions, "a client has gone back behind its own write"
 
-        for number, letter in enumerate(case.directories):
-            process = network.processes[host_of(number)]
-            if letter in (RESTORED, RECOVERED, COPIED) and not process.is_running:
-                assert process.service.is_refused, "a supervisor would start the node again"
-                assert "empty data directory" in process.last_words
-                assert planned_recovery(str(folder / str(number)), None).state.store.count() == 1
+
+def _run_old_cluster(case, run, old, folder):
+    """Start all nodes of the old cluster, and then take away those whose machines get other data."""
+    for number in range(case.old_count):
+        prepare(old, folder / str(number), number, OLD)
+        run.start(number, options_of(number, case.old_count, case.joins))
+    assert run.run(5.0)
+    for number in range(case.old_count):
+        if case.directories[number] != OLD:
+            run.stop([number])
+            shutil.rmtree(folder / str(number))
+    run.run(4.0)
+
+
+def _check_outcome(case, run, folder):
+    serving, clusters = run.run(2.0), run.clusters()
+    have_served = {cluster for cluster, keys in run.written.items() if keys}
+    assert have_served <= set(clusters), "a cluster that has acknowledged writes was shut down"
+    assert clusters, "no cluster is left"
+    if case.joins == "first":  # The first node does not know of the others.
+        assert have_served <= serving, "a cluster was stopped by one that does not name it"
+    else:
+        assert len(serving) <= 1, "two clusters serve"
+        assert not serving or have_served == serving, "hraft has chosen between two clusters that both have writes"
+    assert serving or len(clusters) > 1, "the only cluster does not serve"
+
+    kept = min(serving) if serving else list(clusters)[case.kept]
+    others = [number for number in run.supervised if run.cluster_of(number) not in (None, kept)]
+    run.stop(others)
+    if not serving:
+        run.run(PATIENCE_SECONDS - 1.0)
+    assert {kept} == run.run(1.0), "the cluster that the operator has kept does not serve"
+    run.assert_has_all_writes(kept, clusters[kept][0])
+
+    # Now that cluster fails. The nodes that have shut down must not take over, whatever their options are.
+    run.stop(list(run.supervised - run.shut_down))
+    for number in run.shut_down:
+        run.start(number, options=[])
+    assert set() == run.run(3.0 if run.shut_down else 0.0)
+    for number in run.shut_down:
+        assert planned_recovery(str(folder / str(number)), None).state.store.get(b"probe") is not None

@@ -1,27 +1,32 @@
-"""After a restore or a recovery on any nodes, one cluster serves. tests/long has more cases, and this file a sample."""
+"""Split brain with whole nodes on a simulated network: some cases of the test oracle, and each rule by itself."""
 
+import json
+import shutil
 from types import SimpleNamespace
 
 import pytest
 from twisted.internet.testing import AccumulatingProtocol
+from twisted.logger import capturedLogs
 
-from hraft.errors import DirectoryUnusable
+from hraft.cli.backup.data_directory import read_contents, verdicts_of
+from hraft.cli.backup.recovery import planned_recovery
+from hraft.errors import DirectoryUnusable, ProposalDropped, ReadFailed
 from tests.support.machines import Network, Process
-from tests.support.start_orders import PATIENCE_SECONDS, Case, host_of, judge, options_of, prepare, write_old_cluster
+from tests.support.start_orders import PATIENCE_SECONDS, Case, check, host_of, join, options_of, prepare, write_old_cluster
 
 CASES = [
-    Case("RRR", (0, 1, 2)),
-    Case("RRR", (2, 0, 1), 0.002),
-    Case("RRR", (1, 2, 0), 1.5),
-    Case("RRR", (0, 1, 2), sides="abc"),
-    Case("VVV", (1, 0, 2), 1.5, sides="abb"),
-    Case("RR-", (2, 1, 0), sides="abb"),
-    Case("RRo", (2, 1, 0), 1.5),
-    Case("Voo", (0, 1, 2), 1.5),
-    Case("R--", (1, 2, 0), 1.5),
-    Case("RRR", (2, 1, 0), 1.5, joins="first"),
-    Case("RRR", (0, 1, 2), sides="abc", joins="first"),
-    Case("RCC", (2, 1, 0), sides="abc"),
+    Case("RRR", 3, "restarted", (0, 1, 2)),
+    Case("RRR", 3, "restarted", (0, 1, 2), sides="abc", is_written=False),
+    Case("VVV", 3, "restarted", (1, 0, 2), 1.5, sides="abb", kept=-1),
+    Case("RRR", 3, "restarted", (2, 1, 0), 1.5, joins="first"),
+    Case("RCC", 3, "restarted", (2, 1, 0), sides="abc"),
+    Case("RB-", 3, "restarted", (2, 1, 0), sides="abb"),
+    Case("R--", 3, "restarted", (1, 2, 0), 1.5),
+    Case("Voo", 3, "returning", (0, 1, 2)),
+    Case("Voo", 3, "frozen", (0, 1, 2)),
+    Case("Roo", 3, "running", (0, 1, 2), is_written=False),
+    Case("Roo", 3, "cut", (0, 1, 2), kept=-1),
+    Case("Voo--", 3, "cut", (0, 3, 4, 1, 2), joins="mixed"),
 ]
 
 
@@ -32,8 +37,8 @@ def old(tmp_path_factory):
 
 @pytest.mark.scenario("M23")
 @pytest.mark.parametrize("case", CASES, ids=str)
-def test_one_cluster_serves(case, old, tmp_path):
-    judge(case, old, tmp_path)
+def test_no_history_is_replaced(case, old, tmp_path):
+    check(case, old, tmp_path)
 
 
 @pytest.fixture
@@ -58,8 +63,41 @@ def cut(network, one, other):
     network.cuts |= {(host_of(one), host_of(other)), (host_of(other), host_of(one))}
 
 
-def join(*numbers):
-    return ["--join", ",".join(f"{host_of(number)}:11000" for number in numbers)]
+def ask(network, number, method, path, seconds=0.1):
+    """Return the status and the body of a response."""
+    client = network.send(host_of(number), method, path)
+    network.run(seconds)
+    head, _, body = client.data.partition(b"\r\n\r\n")
+    return int(head.split()[1]), json.loads(body) if body.startswith(b"{") else body.decode()
+
+
+def alarm_of(process):
+    alarm = process.service.node.alarms.get("split_brain")
+    return None if alarm is None else alarm.detail
+
+
+def start_used(network, start, number, options=None):
+    """Start a restored node, and write to it."""
+    node = start(number, "R", options)
+    assert ask(network, number, "PUT", f"/v1/kv/of-{number}", 3.5)[0] == 200
+    return node
+
+
+@pytest.fixture
+def paused(network, start):
+    """The restored node 0, and the old nodes 1 and 2, after a partition in which both clusters have served."""
+    cut(network, 0, 1)
+    cut(network, 0, 2)
+    nodes = [start(1, "o"), start(2, "o")]
+    nodes.insert(0, start_used(network, start, 0))
+    network.run(2.0)
+    assert len(network.writing_clusters(0.1)) == 2
+    network.cuts.clear()
+    network.run(PATIENCE_SECONDS)
+    return nodes
+
+
+# --- restores that nobody has used ------------------------------------------------------------------
 
 
 def test_the_documented_restore_serves_without_delay(network, start):
@@ -105,141 +143,326 @@ def test_the_writes_of_a_node_count_after_its_restart(network, start, used, paus
     assert len(network.writing_clusters(0.1)) == 1
 
 
-def test_a_node_that_has_given_way_does_not_serve_while_the_other_is_down(network, start):
-    """After a power cut, it could otherwise replace the cluster that has all later writes."""
-    winner = start(0, "R")
-    network.run(1.0)
-    start(1, "R")
-    network.run(1.0)
-    winner.kill()
-    with pytest.raises(DirectoryUnusable, match="has given way"):
-        start(1)
-
-    for options in ([], None):  # To omit --join once is the operator's decision for this data.
-        node = start(1, options=options)
-        network.run(1.0)
-        assert len(network.writing_clusters(0.1)) == 1
-        node.kill()
-
-
-def test_a_restored_node_starts_when_the_old_cluster_was_stopped_too_late(network, start):
-    old_nodes = [start(1, "o"), start(2, "o")]
-    network.run(2.0)
-    restored = start(0, "R")
-    network.run(1.0)
-    assert "only one may serve" in restored.last_words
-    for node in old_nodes:
-        node.kill()
-    start(0)
-    network.run(0.1)
-    assert len(network.writing_clusters(0.1)) == 1
-
-
-def test_a_node_that_forgot_join_stops_when_the_address_responds(network, start):
-    start(0, options=[]).kill()
-    node = start(0, options=join(1))
-    network.run(60.0)
-    start(1, options=[])
-    network.run(PATIENCE_SECONDS)
-    assert "omit --join" in node.last_words
-
-
-@pytest.mark.parametrize("larger", [0, 1])
-def test_the_larger_of_two_clusters_with_several_voters_serves(network, start, larger):
-    founders = [0, 1, 0, 1, larger]
-    for number, founder in enumerate(founders):
-        cut(network, number, 1 - founder)
-        start(number, "R" if number == founder else "-", join(founder, 1 - founder))
-    network.run(8.0)
-    assert len(network.writing_clusters(0.1)) == 2
-    network.cuts.clear()
-    network.run(PATIENCE_SECONDS)
-    assert len(network.writing_clusters(0.1)) == 1
-    assert network.processes[host_of(larger)].is_running
-
-
-@pytest.mark.parametrize("seed", range(3))
-def test_a_restored_cluster_outlasts_an_old_one_of_the_same_size(old, tmp_path, seed):
-    """The new members are on other machines, and the old majority boots again."""
-    with Network(str(seed)) as network:
-        for numbers, letters in (((0, 3, 4), "R--"), ((1, 2), "oo")):
-            for number, letter in zip(numbers, letters, strict=True):
-                prepare(old, tmp_path / str(number), number, letter)
-                network.start(host_of(number), tmp_path / str(number), *join(0, 1, 2))
-            network.run(5.0)
-        assert len(network.writing_clusters(0.1)) == 1
-        assert [network.processes[host_of(number)].is_running for number in (0, 3, 4)] == [True] * 3
-
-
-def test_the_next_leader_gives_way_although_its_rival_saw_only_the_last_one(network, start):
-    founders = [0, 1, 0, 0, 1, 1, 1]
-    for number, founder in enumerate(founders):
-        cut(network, number, 1 - founder)
-        start(number, "R" if number == founder else "-", join(founder, 1 - founder))
-    network.run(8.0)
-    network.cuts.clear()
-    network.run(PATIENCE_SECONDS)
-    assert len(network.writing_clusters(0.1)) == 1
-
-
-@pytest.mark.parametrize("is_related", [True, False])
-def test_a_larger_cluster_at_an_outdated_address_stops_no_cluster_of_several_voters(network, start, is_related):
-    """The related cluster does not have this one in its --join. The unrelated one has."""
-    cut(network, 0, 2)
-    start(2, "R" if is_related else "-", []).kill()
-    nodes = [start(0, "R", join(2)), start(1, options=join(0)), start(2, options=[] if is_related else join(0))]
-    nodes += [start(3, options=join(2)), start(4, options=join(2))]
-    network.run(8.0)
-    network.cuts.remove((host_of(2), host_of(0)))
-    network.run(5.0)
-    network.cuts.clear()
-    network.run(PATIENCE_SECONDS)
-    assert [len(node.service.node.status().configuration.voters) for node in nodes] == [2, 2, 3, 3, 3]
-    assert [node.is_running for node in nodes] == [True] * 5
-
-
-@pytest.mark.parametrize("number", [0, 2])
-def test_the_last_member_does_not_stop_when_an_outdated_address_is_used_again(network, start, tmp_path, number):
-    first, last = start(0, options=[]), start(1, options=join(0))
-    network.run(3.0)
-    last.kill()
-    last = start(1, options=join(number))
-    network.run(3.0)
-    network.send(host_of(0), "DELETE", f"/v1/cluster/members/{host_of(0)}:12000")
-    network.run(3.0)
-    assert list(last.service.node.status().configuration.voters) == [f"{host_of(1)}:12000"]
-    first.kill()
-    network.run(3.0)
-    network.start(host_of(number), tmp_path / "other")
-    network.run(PATIENCE_SECONDS)
-    assert last.is_running
-
-
-def test_a_replica_at_join_shows_that_a_sole_voter_is_in_the_right_cluster(network, start):
-    start(0, options=[]).kill()
-    voter = start(0, options=join(1, 2))
-    start(1, options=["--learner", *join(0)])
-    network.run(5.0)
-    start(2, options=[])
-    network.run(PATIENCE_SECONDS)
-    assert voter.is_running
-
-
-def test_a_node_that_forgot_join_stops_even_if_the_other_cluster_has_no_leader(network, start):
-    start(0, options=[]).kill()
-    start(1, "o")
-    node = start(0, options=join(1))
-    network.run(1.0)
-    assert "omit --join" in node.last_words
-
-
 @pytest.mark.parametrize("blind", [0, 1])
-def test_a_node_waits_for_a_rival_that_cannot_reach_it(network, start, blind):
+def test_an_unused_node_waits_for_one_that_cannot_reach_it(network, start, blind):
     network.cuts.add((host_of(blind), host_of(1 - blind)))
     nodes = [start(0, "R"), start(1, "R")]
     writers = set().union(*(network.writing_clusters(0.5) for _ in range(12)))
     assert len(writers) == 1
     assert nodes[blind].is_running
+
+
+def test_the_expiry_of_leases_and_keys_is_no_use(network, start, tmp_path):
+    """The leader writes these entries by itself, and they must not let a restore pause production."""
+    source = start(0, options=[])
+    network.run(1.0)
+    for path in ("/v1/kv/short?ttl=2", "/v1/kv/long?ttl=600"):
+        assert ask(network, 0, "PUT", path, 0.5)[0] == 200
+    source.service.submit(b'{"op":"lease_grant","ttl_seconds":2}').addErrback(pytest.fail)
+    network.run(0.1)
+    source.kill()
+    planned_recovery(str(tmp_path / "0"), f"{host_of(1)}:12000").carry_out(str(tmp_path / "1"))
+    node = start(1)
+    network.run(PATIENCE_SECONDS)
+    assert (404, []) == (ask(network, 1, "GET", "/v1/kv/short")[0], ask(network, 1, "GET", "/v1/leases")[1]["leases"][1:])
+    node.kill()
+    start(1)
+    claim = ask(network, 1, "GET", "/v1/discovery")[1]["claim"]
+    assert (False, True) == (claim["is_used"], claim["is_restored"])
+
+
+@pytest.mark.parametrize("use", ["write", "member", "no record", "foreign record", "compacted write"])
+def test_what_makes_a_restore_used_survives_a_crash(network, start, tmp_path, use):
+    node = start(0, "R", ["--snapshot-entries", "5"] if use == "compacted write" else [])
+    network.run(0.1)
+    record = tmp_path / "0" / "restored.json"
+    if use == "member":
+        start(1, options=join(0))
+        network.run(2.0)
+    elif use == "no record":
+        record.unlink()
+    elif use == "foreign record":
+        record.write_text(record.read_text().replace(node.service.node.cluster_id, "other"))
+    else:
+        for _ in range(1 if use == "write" else 20):
+            assert ask(network, 0, "PUT", "/v1/kv/a")[0] == 200
+    node.kill()
+    start(0, options=[])
+    assert ask(network, 0, "GET", "/v1/discovery")[1]["claim"]["is_used"]
+
+
+# --- nodes that have shut down ----------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("options", [None, []], ids=["with --join", "without"])
+def test_a_node_that_has_shut_down_does_not_serve_while_the_other_is_down(network, start, tmp_path, options):
+    """After a power cut, it could otherwise replace the cluster that has all later writes."""
+    winner = start_used(network, start, 0)
+    loser = start(1, "R")
+    network.run(1.0)
+    other = f"cluster {winner.service.node.cluster_id}"
+    for words in (other, "10.0.0.1:11000", "`hraft recover`", "remove that cluster's addresses from --join"):
+        assert words in loser.last_words
+    winner.kill()
+    with pytest.raises(DirectoryUnusable, match=f"because of {other} at 10.0.0.1:11000.*hraft recover"):
+        start(1, options=options)
+    [verdict] = [each for each in verdicts_of(read_contents(str(tmp_path / "1"))) if each.is_damage]
+    assert "superseded.json" in verdict.problem
+
+    (tmp_path / "1").rename(tmp_path / "kept")
+    planned_recovery(str(tmp_path / "kept"), None).carry_out(str(tmp_path / "1"))
+    start(1)
+    assert len(network.writing_clusters(0.1)) == 1
+
+
+def test_members_that_cannot_see_the_other_cluster_shut_down_too(network, start):
+    """They are a majority, and would otherwise serve once the only member that sees it has ended."""
+    old_nodes = [start(0, "o", join(3)), start(1, "o", join(0)), start(2, "o", join(0))]
+    network.run(2.0)
+    for node in old_nodes:
+        node.kill()
+    start_used(network, start, 3, join(0))
+    old_nodes = [start(0, options=join(3)), start(1, options=join(0)), start(2, options=join(0))]
+    network.run(PATIENCE_SECONDS)
+    assert [False] * 3 == [node.is_running for node in old_nodes]
+    assert "in the --join of 10.0.0.1:12000" in old_nodes[1].last_words
+
+
+def test_an_old_node_that_never_had_a_leader_is_still_starting(network, start):
+    """It came back during the recovery. When a second one returns, the two must not pause the recovered cluster."""
+    early = start(1, "o")
+    network.run(5.0)
+    start_used(network, start, 0)
+    late = start(2, "o")
+    for _ in range(20):
+        assert len(network.writing_clusters(0.5)) == 1
+    assert (False, False) == (early.is_running, late.is_running)
+
+
+# --- waiting and pausing ----------------------------------------------------------------------------
+
+
+def test_clusters_that_start_together_wait_for_the_operator(network, start):
+    start_used(network, start, 0).kill()
+    nodes = [start(0), start(1, "o"), start(2, "o")]
+    assert set() == network.writing_clusters(PATIENCE_SECONDS)
+    assert [(True, False)] * 3 == [(node.is_running, node.service.is_started) for node in nodes]
+    assert "10.0.0.2:11000 in --join" in alarm_of(nodes[0])
+    assert "this node waits" in alarm_of(nodes[0])
+    nodes[1].kill()
+    network.run(PATIENCE_SECONDS)
+    assert (200, True) == (ask(network, 0, "GET", "/v1/kv/of-0")[0], nodes[0].service.is_started)
+
+
+@pytest.mark.parametrize("number", [0, 1])
+def test_a_paused_node_only_answers_status_requests(network, paused, number):
+    for method, path in (
+        *(("GET", "/v1/kv/probe"), ("GET", "/v1/kv/probe?level=stale"), ("GET", "/key/probe"), ("PUT", "/v1/kv/a")),
+        *(("GET", "/v1/watch"), ("GET", "/v1/leases"), ("POST", "/v1/leases/1/keepalive"), ("POST", "/join")),
+    ):
+        status, problem = ask(network, number, method, path)
+        assert (503, "split_brain") == (status, problem["code"]), path
+        assert problem.get("outcome") == (None if method == "GET" else "not done")
+    assert 14 == ask(network, number, "POST", "/v3/kv/range")[1]["code"]
+    for path in ("/status", "/v1/status", "/v1/cluster", "/metrics", "/livez", "/health?serializable=true"):
+        assert 200 == ask(network, number, "GET", path)[0], path
+    assert 200 == ask(network, number, "POST", "/v3/maintenance/status")[0]
+    for path in ("/readyz", "/health"):
+        status, body = ask(network, number, "GET", path)
+        assert (503, True) == (status, "split brain" in str(body))
+    assert 'hraft_alarm{kind="split_brain"} 1' in ask(network, number, "GET", "/metrics")[1]
+    assert "this node pauses" in alarm_of(paused[number])
+
+
+def test_a_paused_node_refuses_its_application_and_its_followers(network, paused):
+    """A follower of an earlier release does not pause, and forwards its requests."""
+    service, failures = paused[0].service, []
+    service.submit(b'{"op":"set","key":"a","value":"1"}').addErrback(failures.append)
+    service.read().addErrback(failures.append)
+    service.node.propose(b'{"op":"set","key":"a","value":"1"}').addErrback(failures.append)
+    service.leases.keep_alive(1).addErrback(failures.append)
+    network.run(PATIENCE_SECONDS + 1)
+    assert [ProposalDropped, ReadFailed, ProposalDropped, ProposalDropped] == [failure.type for failure in failures]
+
+
+def test_a_pause_ends_watches(network, start):
+    cut(network, 0, 1)
+    start_used(network, start, 0)
+    start_used(network, start, 1)
+    watch = network.send(host_of(0), "GET", "/v1/watch")
+    network.run(1.0)
+    assert not watch.closed
+    network.cuts.clear()
+    network.run(PATIENCE_SECONDS)
+    assert watch.closed
+    assert b'"code":"stopping"' in watch.data
+    assert b"split brain" in watch.data
+
+
+def test_a_restart_of_one_paused_member_does_not_choose_the_other_cluster(network, start, paused):
+    paused[1].kill()
+    restarted = start(1)
+    network.run(PATIENCE_SECONDS)
+    assert (True, set()) == (restarted.is_running, network.writing_clusters(1.0))
+    paused[0].kill()
+    network.run(PATIENCE_SECONDS - 1)
+    assert (1, None) == (len(network.writing_clusters(1.0)), alarm_of(restarted))
+
+
+def test_an_election_in_the_other_cluster_does_not_end_a_wait(network, start):
+    """Only one node of the other cluster is in --join, so its voters cannot be counted."""
+    start_used(network, start, 3, []).kill()
+    old_nodes = [start(number, "o", ["--election-timeout", "3000"]) for number in range(3)]
+    network.run(PATIENCE_SECONDS)
+    [leader] = [node for node in old_nodes if node.service.node.leader_id == node.service.node.node_id]
+    start(3, options=join((old_nodes.index(leader) + 1) % 3))
+    network.run(1.0)
+    leader.kill()
+    for _ in range(20):
+        assert 503 == ask(network, 3, "PUT", "/v1/kv/a", 0.5)[0]
+
+
+def test_a_request_just_after_the_start_waits_for_the_first_poll(network, start):
+    cut(network, 0, 1)
+    node, results = start(0, "R"), []
+    node.service.submit(b'{"op":"set","key":"a","value":"1"}').addBoth(results.append)
+    node.service.read().addBoth(results.append)
+    assert 200 == ask(network, 0, "PUT", "/v1/kv/a", 3.1)[0]
+    assert {"Applied", "KeyValueStore"} == {type(result).__name__ for result in results}
+
+
+# --- outdated addresses -----------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("other", ["unrelated", "used copy", "unused copy", "no response"])
+def test_an_outdated_address_stops_no_rolling_restart(network, start, other):
+    """It is the only address in --join, so only the Raft port shows that the own cluster serves."""
+    production = [start(number, "o", join(3)) for number in range(3)]
+    network.run(3.0)
+    if other == "no response":
+        for number in range(3):
+            cut(network, number, 3)
+    elif other == "used copy":
+        start_used(network, start, 3, [])
+    else:
+        start(3, "R" if other == "unused copy" else "-", [])
+    network.run(PATIENCE_SECONDS)
+    for number in range(3):
+        assert (alarm_of(production[number]) is None) == (other == "no response")
+        production[number].kill()
+        production[number] = start(number, options=join(3))
+        assert 200 == ask(network, number, "PUT", "/v1/kv/a", 2.0)[0]
+        network.run(3.0)
+    assert [True] * 3 == [node.is_running for node in production]
+
+
+@pytest.mark.parametrize("letter", ["-", "R"])
+def test_a_sole_voter_that_serves_continues_beside_a_cluster_that_does_not_name_it(network, start, letter):
+    node = start_used(network, start, 0)
+    start(1, letter, [])
+    network.run(PATIENCE_SECONDS)
+    assert 200 == ask(network, 0, "GET", "/v1/kv/of-0")[0]
+    assert "keeps serving" in alarm_of(node)
+
+
+def test_an_address_of_the_own_cluster_is_polled_again(network, start, tmp_path):
+    nodes = [start(number, "o") for number in range(3)]
+    network.run(PATIENCE_SECONDS)
+    nodes[0].kill()
+    network.start(host_of(0), tmp_path / "other")
+    network.run(PATIENCE_SECONDS)
+    assert "which is unrelated" in alarm_of(nodes[1])
+
+
+def test_polls_are_in_no_log(network, start, tmp_path):
+    for number in range(3):
+        start(number, "o", [*options_of(number, 3), "--access-log", str(tmp_path / f"{number}.log")])
+    network.run(5.0)
+    answered = []
+    network.processes[host_of(0)].service._observers.append(answered.append)
+    with capturedLogs() as events:
+        network.run(60.0)
+    assert ([], []) == (events, answered)
+
+
+def test_a_starting_sole_voter_waits_for_an_unused_restore_that_does_not_name_it(network, start):
+    start_used(network, start, 0).kill()
+    start(1, "R", [])
+    start(0)
+    assert "split_brain" == ask(network, 0, "PUT", "/v1/kv/a")[1]["code"]
+
+
+def test_a_replica_shows_that_a_sole_voter_is_in_the_right_cluster(network, start):
+    voter = start(0, options=[])
+    start(1, options=["--learner", *join(0)])
+    start(2, options=[])
+    network.run(5.0)
+    voter.kill()
+    voter = start(0, options=join(1, 2))
+    network.run(PATIENCE_SECONDS)
+    assert voter.service.is_started
+
+
+@pytest.mark.parametrize("has_leader", [True, False])
+def test_a_node_that_forgot_join_does_not_start_beside_the_other_cluster(network, start, has_leader):
+    start(0, options=[]).kill()
+    start(1, "R" if has_leader else "o", [])
+    node = start(0, options=join(1))
+    network.run(1.0)
+    assert "omit --join" in node.last_words
+    start(0, options=[])
+
+
+# --- new nodes --------------------------------------------------------------------------------------
+
+
+def test_a_new_node_joins_neither_of_two_clusters(network, start, tmp_path):
+    production = [start(1, "o", []), start(2, "o", [])]
+    staging = start(0, "R", [])
+    network.run(3.0)
+    with capturedLogs() as events:
+        new = start(3)
+        network.run(PATIENCE_SECONDS)
+    assert not (tmp_path / "3" / "node.json").exists()
+    assert any("one at 10.0.0.1:11000 and one at 10.0.0.2:11000, 10.0.0.3:11000" in each.get("reasons", "") for each in events)
+    staging.kill()
+    network.run(PATIENCE_SECONDS)
+    assert (True, production[0].service.node.cluster_id) == (new.service.is_started, new.service.node.cluster_id)
+
+
+@pytest.mark.parametrize("is_log_deleted", [False, True])
+def test_a_node_is_only_bound_to_a_cluster_that_has_accepted_it(network, start, tmp_path, is_log_deleted):
+    first, second = start(0, options=[]), start(1, options=[])
+    if not is_log_deleted:
+        network.cuts.add((host_of(0), host_of(2)))  # The leader cannot check the address of the new node.
+    new = start(2, options=join(0))
+    network.run(3.0)
+    assert (first.service.node.cluster_id, is_log_deleted) == (new.service.node.cluster_id, new.service.is_started)
+    new.kill()
+    if is_log_deleted:
+        shutil.rmtree(tmp_path / "2" / "log")
+        (tmp_path / "2" / "log-end.json").unlink()
+    new = start(2, options=join(1))
+    network.run(3.0)
+    if is_log_deleted:
+        assert "data directory belongs to cluster" in new.last_words
+    else:
+        assert (True, second.service.node.cluster_id) == (new.service.is_started, new.service.node.cluster_id)
+
+
+def test_a_node_that_was_stopped_while_it_joined_continues(network, start):
+    first = start(0, options=[])
+    network.cuts.add((host_of(0), host_of(1)))
+    start(1, options=join(0))
+    network.run(1.0)
+    network.processes[host_of(1)].kill()
+    network.cuts.clear()
+    new = start(1, options=join(0))
+    network.run(PATIENCE_SECONDS)
+    assert (True, first.service.node.cluster_id) == (new.service.is_started, new.service.node.cluster_id)
+
+
+# --- other programs at an address -------------------------------------------------------------------
 
 
 def listen(network, number, response=b""):
@@ -258,14 +481,6 @@ def listen(network, number, response=b""):
     program = network.processes[host_of(number)] = Process(network, host_of(number))
     program.factories[11000] = SimpleNamespace(buildProtocol=accept)
     return connections
-
-
-def test_a_node_gives_way_at_once_to_a_cluster_of_an_earlier_release(network, start):
-    node = start(0, "R")
-    network.run(1.0)
-    listen(network, 1, b"HTTP/1.1 200 OK\r\nX-Hraft-Cluster: other\r\nContent-Length: 2\r\n\r\n{}")
-    network.run(1.1)
-    assert "belongs to another cluster" in node.last_words
 
 
 def test_an_address_that_is_asked_again_and_again_gets_no_credentials(network, start, tmp_path):

@@ -1,0 +1,401 @@
+"""Split brain with real nodes: returning machines, partitions, and restores by mistake. No acknowledged write may disappear."""
+
+from __future__ import annotations
+
+import http.client
+import ssl
+import subprocess
+import sys
+from itertools import count
+from types import SimpleNamespace
+
+import pytest
+
+from hraft import BlockingClient
+from hraft.cli.backup.recovery import planned_recovery, restore
+from tests.releases import unpack_source
+from tests.support import certificates
+from tests.support.etcdctl import command as etcdctl_command
+from tests.support.processes import PATIENCE_SECONDS, wait_until
+from tests.support.requirements import needs_posix, needs_program
+from tests.support.tcp_proxy import TcpProxy
+
+pytestmark = needs_posix
+
+
+class Machines:
+    """Five machines whose nodes have the first three in --join. They reach these addresses through links that can be cut."""
+
+    def __init__(self, cluster):
+        self.cluster = cluster
+        self.nodes = [cluster.node("--bootstrap-expect", "3") for _ in range(5)]
+        self._links = {(node, target): TcpProxy() for node in self.nodes for target in self.nodes[:3]}
+        for node in self.nodes:
+            node.join = [SimpleNamespace(http_address=f"localhost:{self._links[node, each].port}") for each in self.nodes[:3]]
+        self._serials = count()
+        self.heal()
+
+    def heal(self):
+        for (_, target), link in self._links.items():
+            link.serve(target.http_port)
+
+    def cut(self, *side):
+        """Drop all requests between these nodes and the others. The Raft ports of two clusters refuse each other anyway."""
+        for (node, target), link in self._links.items():
+            if (node in side) != (target in side):
+                link.serve(None)
+                link.forget()
+
+    def close(self):
+        for link in self._links.values():
+            link.refuse()
+
+    def start_production(self):
+        """Start three nodes, write a key, and make a backup. Return all five nodes."""
+        start(*self.nodes[:3])
+        put(self.nodes[0], "price", "old")
+        for node in self.nodes[:3]:
+            node.wait_for_value("price", "old")
+        self.back_up(self.nodes[0])
+        return self.nodes
+
+    def back_up(self, node, name="backup"):
+        (self.cluster.folder / name).write_bytes(node.ask("GET", "/v1/snapshot").body)
+
+    def empty(self, node):
+        """Kill a node, and move its directory away. Return the new path."""
+        node.end()
+        moved = f"{node.directory}.{next(self._serials)}"
+        if node.directory.exists():
+            node.directory.rename(moved)
+        return moved
+
+    def restore(self, node, name="backup"):
+        self.empty(node)
+        restore(str(self.cluster.folder / name), str(node.directory), node.raft_address, node.raft_address)
+        return node
+
+    def recover(self, node):
+        planned_recovery(self.empty(node), None).carry_out(str(node.directory))
+        return node
+
+
+@pytest.fixture
+def machines(cluster):
+    made = Machines(cluster)
+    yield made
+    made.close()
+
+
+def start(*nodes):
+    for node in nodes:
+        node.start()
+    for node in nodes:
+        node.wait_until_started()
+
+
+def without_join(node):
+    node.join, node.options = [], ()
+    return node
+
+
+def attempt(node, method, key, value=None):
+    """Return the response of a node, or None if it does not run."""
+    try:
+        return node.ask(method, f"/v1/kv/{key}", value and value.encode())
+    except (OSError, http.client.HTTPException):
+        return None
+
+
+def put(node, key, value):
+    wait_until(lambda: (reply := attempt(node, "PUT", key, value)) and reply.status == 200, f"{node.name} writes {key}")
+
+
+def get(node, key):
+    reply = wait_until(lambda: (reply := attempt(node, "GET", key)) and reply.status != 503 and reply, f"{node.name} serves")
+    return reply.json().get("value")
+
+
+def wait_for_pause(*nodes):
+    def is_paused(node):
+        assert node.is_running(), f"{node.name} has ended"
+        return node.ask("GET", "/v1/kv/price").json().get("code") == "split_brain"
+
+    wait_until(lambda: all(map(is_paused, nodes)), "the nodes pause")
+
+
+def wait_for_alarm(node):
+    def has_alarm():
+        assert node.is_running(), f"{node.name} has ended"
+        return "split_brain" in [alarm["kind"] for alarm in node.ask("GET", "/v1/status").json()["alarms"]]
+
+    wait_until(has_alarm, f"{node.name} raises the alarm")
+
+
+def wait_for_shutdown(*nodes, serving):
+    """Wait until nodes have ended. Meanwhile, they must acknowledge nothing, and another node must keep running."""
+
+    def have_ended():
+        assert serving.is_running(), f"{serving.name} was replaced"
+        for node in nodes:
+            reply = attempt(node, "PUT", "stray", "1")
+            assert reply is None or reply.status != 200, f"{node.name} has acknowledged a write"
+        return not any(node.is_running() for node in nodes)
+
+    wait_until(have_ended, "the nodes shut down")
+    assert [78] * len(nodes) == [node.wait_for_exit() for node in nodes]
+
+
+@pytest.mark.parametrize("kept", ["recovered", "old"])
+def test_both_clusters_pause_after_a_recovery_during_a_partition(machines, kept):
+    n0, n1, n2, n3, n4 = machines.start_production()
+    machines.cut(n1, n2)
+    start(machines.recover(n0))
+    start(n3, n4)
+    put(n0, "price", "recovered")
+    put(n1, "price", "old again")
+    machines.heal()
+    wait_for_pause(n0, n1, n2, n3, n4)
+    for node in (n1, n2) if kept == "recovered" else (n0, n3, n4):
+        node.terminate()
+    for node in machines.cluster.running():
+        assert {"recovered": "recovered", "old": "old again"}[kept] == get(node, "price")
+
+
+def test_an_earlier_restore_that_comes_back_does_not_replace_the_later_one(machines):
+    n0, n1, n2, *_ = machines.start_production()
+    n1.kill()
+    n2.kill()
+    start(machines.restore(n0))
+    for number in range(20):
+        put(n0, "price", f"wrong {number}")
+    n0.kill()
+    start(machines.restore(n1))
+    put(n1, "price", "right")
+    wait_for_shutdown(n0.start(), serving=n1)
+    assert "right" == get(n1, "price")
+
+
+def shrink_to(node, *others):
+    for other in others:
+        wait_until(lambda other=other: node.ask("DELETE", f"/v1/cluster/members/{other.node_id}").status == 200, "it is removed")
+        other.kill()
+    put(node, "price", "alone")
+
+
+def test_a_sole_voter_that_comes_back_does_not_replace_its_successor(machines):
+    n0, n1, n2, *_ = machines.start_production()
+    shrink_to(n0, n1, n2)
+    machines.back_up(n0)
+    n0.kill()
+    start(machines.restore(n1))
+    put(n1, "price", "new")
+    wait_for_shutdown(n0.start(), serving=n1)
+    assert "new" == get(n1, "price")
+
+
+def test_an_unrelated_empty_node_does_not_stop_a_sole_voter(machines):
+    n0, n1, n2, *_ = machines.start_production()
+    shrink_to(n1, n0, n2)
+    n1.terminate()
+    start(n1)
+    machines.empty(n0)
+    start(without_join(n0))
+    wait_for_alarm(n1)
+    assert "alone" == get(n1, "price")
+
+
+def test_a_new_node_does_not_join_a_staging_copy(machines):
+    n0, n1, _, n3, _ = machines.start_production()
+    shrink_to(n1, n0)
+    start(without_join(machines.restore(n0)))
+    n3.start()
+    wait_until(lambda: n3.says_started() or "lead to 2 clusters" in n3.log(), "the new node has asked")
+    assert [n0.node_id] == [voter["id"] for voter in n0.status()["voters"]]
+    for target in n3.join:
+        assert target.http_address in n3.log()
+    n0.kill()
+    assert "alone" == get(n3.wait_until_started(), "price")
+
+
+def test_a_node_of_the_old_cluster_does_not_keep_a_new_node_out(machines):
+    n0, n1, n2, *_ = machines.start_production()
+    n0.kill()
+    machines.empty(n2)
+    start(machines.restore(n1))
+    n0.start()
+    start(n2)
+    assert n1.status()["cluster_id"] == n2.status()["cluster_id"]
+
+
+def test_nodes_that_have_shut_down_do_not_serve_after_restarts(machines):
+    n0, n1, n2, n3, _ = machines.start_production()
+    n1.kill()
+    n2.kill()
+    start(machines.recover(n0))
+    start(n3)
+    put(n0, "price", "new")
+    for _ in range(2):
+        wait_for_shutdown(n1.start(), n2.start(), serving=n0)
+    n0.kill()
+    wait_for_shutdown(n1.start(), without_join(n2).start(), serving=n3)
+    assert "hraft recover" in n2.log_of_process()
+    start(n0)
+    assert "new" == get(n3, "price")
+
+
+@pytest.mark.parametrize("has_tls", [False, True], ids=["plain", "TLS"])
+def test_the_old_majority_does_not_replace_a_recovered_node(machines, may_block, has_tls):
+    scheme, tls = "http", {}
+    if has_tls:
+        made, scheme, tls = certificates.node("localhost"), "https", {"cacert": certificates.ca()}
+        machines.cluster.context = ssl.create_default_context(cafile=certificates.ca())
+        options = [f"--cert={made.certificate}", f"--key={made.key}", f"--cacert={certificates.ca()}"]
+        machines.cluster.certificates_of = lambda node: options
+    n0, n1, n2, *_ = machines.start_production()
+    endpoints = [f"{scheme}://{node.http_address}" for node in (n0, n1, n2)]
+    with BlockingClient(endpoints, deadline_seconds=PATIENCE_SECONDS, **tls) as client:
+        client.put("counter", "0")
+        n1.kill()
+        n2.kill()
+        start(machines.recover(n0))
+        client.put("counter", "50")
+        with client.lock("nightly") as lock:
+            fence = lock.fence
+        wait_for_shutdown(n1.start(), n2.start(), serving=n0)
+        assert "50" == client.get("counter").text
+        with client.lock("nightly") as lock:
+            assert lock.fence > fence
+
+
+@pytest.mark.parametrize("directory", ["restored", "empty"])
+def test_a_node_without_join_does_not_stop_production(machines, directory):
+    n0, n1, n2, *_ = machines.start_production()
+    n1.kill()
+    n2.kill()
+    start(machines.restore(n0))
+    put(n0, "price", "new")
+    machines.restore(n1) if directory == "restored" else machines.empty(n1)
+    start(without_join(n1))
+    wait_for_alarm(n0)
+    assert "new" == get(n0, "price")
+
+
+def test_a_second_restore_does_not_serve_while_a_member_is_down(machines):
+    n0, n1, n2, *_ = machines.start_production()
+    machines.empty(n1)
+    machines.restore(n2)
+    start(machines.restore(n0))
+    start(n1)
+    put(n0, "price", "new")
+    wait_for_shutdown(n2.start(), serving=n0)
+    n1.terminate()
+    wait_for_shutdown(n2.start(), serving=n0)
+    start(n1)
+    assert "new" == get(n0, "price")
+
+
+@pytest.mark.parametrize("has_partition", [False, True], ids=["connected", "partition"])
+def test_production_survives_a_restore_by_mistake_that_gets_a_write(machines, has_partition):
+    n0, n1, n2, *_ = machines.start_production()
+    put(n1, "price", "production")
+    if has_partition:
+        machines.cut(n0)
+        start(machines.restore(n0))
+        put(n0, "price", "mistake")
+        machines.heal()
+    else:
+        # With its usual options, the node would shut down before it gets a write. It gets these options back afterwards.
+        usual = n0.join, n0.options
+        start(without_join(machines.restore(n0)))
+        put(n0, "price", "mistake")
+    wait_for_alarm(n1)
+    if has_partition:
+        wait_for_pause(n0, n1, n2)
+        n0.terminate()
+    else:
+        assert "production" == get(n1, "price")
+        n0.terminate()
+        n0.join, n0.options = usual
+        wait_for_shutdown(n0.start(), serving=n1)
+    assert ["production"] * 2 == [get(node, "price") for node in (n1, n2)]
+
+
+@needs_program("etcdctl")
+def test_etcd_clients_are_refused_during_a_pause(machines):
+    n0, n1, n2, *_ = machines.start_production()
+
+    def etcdctl(*words):
+        line = etcdctl_command(n1.http_address, *words)
+        return subprocess.Popen(line, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+
+    machines.cut(n0)
+    start(machines.restore(n0))
+    put(n0, "price", "mistake")
+    put(n1, "price", "production")
+    revision = n1.ask("GET", "/v1/kv/price").json()["mod_revision"] + 1
+    with etcdctl("watch", "price", f"--rev={revision}") as watch, etcdctl("lock", "nightly", "--ttl=600") as holder:
+        try:
+            assert ["PUT\n", "price\n", "production\n"] == [watch.stdout.readline() for _ in range(3)]
+            holder.stdout.readline()
+            with etcdctl("lock", "nightly") as waiter:
+                wait_until(lambda: n1.ask("GET", "/v1/kv?prefix=nightly&count_only").json()["count"] == 2, "it waits")
+                machines.heal()
+                wait_for_pause(n0, n1, n2)
+                for words in (("put", "a", "1"), ("get", "price", "--consistency=s"), ("lease", "grant", "10")):
+                    assert "split brain" in etcdctl(*words, "--command-timeout=1s").communicate()[0]
+                assert n1.http_address in (status := etcdctl("endpoint", "status")).communicate()[0]
+                assert 0 == status.returncode
+                waiter.kill()
+            n0.terminate()
+            put(n1, "price", "resumed")
+            lines = iter(watch.stdout.readline, "")
+            assert "resumed\n" in lines, "the watch goes on after the pause"
+        finally:
+            watch.kill()
+            holder.kill()
+
+
+@pytest.mark.parametrize("release", ["0.5.0", "0.6.0"])
+def test_members_of_an_earlier_release_count_as_serving(machines, tmp_path, release):
+    """A rolling upgrade goes on beside a staging copy, although these members cannot report that they serve."""
+    n0, n1, n2, *_ = machines.nodes
+    n1.release = n2.release = unpack_source(release, tmp_path / "release")
+    machines.start_production()
+    start(without_join(machines.restore(n0)))
+    put(n0, "price", "staging")
+    for node in (n1, n2):
+        node.terminate()
+        node.release = None
+        start(node)
+        assert "old" == get(node, "price")
+        wait_for_alarm(node)
+
+
+@pytest.mark.parametrize("release", ["0.5.0", "0.6.0"])
+def test_an_old_majority_of_an_earlier_release_does_not_stop_a_recovered_node(machines, tmp_path, release):
+    n0, n1, n2, *_ = machines.nodes
+    n1.release = n2.release = unpack_source(release, tmp_path / "release")
+    machines.start_production()
+    n1.kill()
+    n2.kill()
+    start(machines.recover(n0))
+    put(n0, "price", "new")
+    start(n1, n2)
+    wait_for_alarm(n0)
+    if release == "0.6.0":  # Its nodes report that they have seen the recovered node.
+        wait_for_pause(n0)
+    n1.terminate()
+    assert "new" == get(n0, "price")
+
+
+def test_an_unused_restore_shuts_down_beside_an_earlier_release(machines, tmp_path):
+    n0, n1, n2, *_ = machines.nodes
+    n1.release = n2.release = unpack_source("0.5.0", tmp_path / "release")
+    machines.start_production()
+    n0.kill()
+    put(n1, "price", "production")
+    wait_for_shutdown(machines.restore(n0).start(), serving=n1)
+    command = [sys.executable, "-m", "hraft", "doctor", "--dir", str(n0.directory)]
+    done = subprocess.run(command, env=machines.cluster.environment, capture_output=True, text=True)
+    assert (2, True) == (done.returncode, "superseded.json" in done.stdout)
