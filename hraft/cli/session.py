@@ -200,7 +200,7 @@ class Session:
             detail += f"; {advice}"
         elif isinstance(error, Unavailable) and isinstance(error.__cause__, Refused) and error.__cause__.code in FULL_NODE_CODES:
             detail += f"; {_MAKE_ROOM}"
-        elif isinstance(error, (Unavailable, BadResponse)):
+        elif isinstance(error, (Unavailable, BadResponse)) and "503 split brain: " not in detail:  # That has its own advice.
             detail += f"; {_CHECK_CERTIFICATES if 'certificate' in detail else CHECK_ENDPOINTS}"
         elif isinstance(error, LoginNeeded) and self.credentials is None:
             detail = f"authentication required: {_PASS_CREDENTIALS}"

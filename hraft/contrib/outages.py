@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from weakref import ref
 
-from hraft import OutcomeUnknown, Unavailable
+from hraft import ClientError, OutcomeUnknown, Refused, Unavailable
 
 #: The pause between two probes. Within each one, the client has its own pauses.
 _PAUSE_SECONDS = 0.1
@@ -33,8 +33,8 @@ class CircuitBreaker:
             raise Unavailable(f"nothing is sent until the cluster responds again; an earlier call has failed: {outage.reason}")
         try:
             yield
-        except (Unavailable, OutcomeUnknown) as error:
-            if not (self.outage and self.outage.is_lasting()):
+        except ClientError as error:
+            if _is_outage(error) and not (self.outage and self.outage.is_lasting()):
                 outage = self.outage = _Outage(self, self._probe, str(error))
                 with suppress(RuntimeError):  # The program is ending, or cannot have another thread.
                     outage.start()
@@ -63,7 +63,9 @@ class _Outage(threading.Thread):
                 try:
                     self._probe()
                     return
-                except (Unavailable, OutcomeUnknown) as error:
+                except ClientError as error:
+                    if not _is_outage(error):
+                        return
                     self.reason = str(error)
                 time.sleep(_PAUSE_SECONDS)
 
@@ -71,3 +73,8 @@ class _Outage(threading.Thread):
         """Calls that fail together can each start a thread. Only the last one goes on."""
         breaker = self._breaker()
         return breaker is not None and breaker.outage is self and self.is_lasting()
+
+
+def _is_outage(error: ClientError) -> bool:
+    """Return whether a call has failed only after its retries, so that the next call would be slow, too."""
+    return isinstance(error, Unavailable | OutcomeUnknown) or (isinstance(error, Refused) and error.code == "split_brain")

@@ -428,7 +428,8 @@ class EtcdService:
         leader_id = self._node.leader_id or (None if needs_leader else self._node.node_id)
         if leader_id is None or self._node.removal is not None:
             return "RAFT NO LEADER"
-        if self._node._pause.reason:
+        # The check that needs no leader is a liveness probe, and a restart would not end a pause.
+        if needs_leader and self._node._pause.reason:
             return self._node._pause.reason
         own, leader = number_of(self._node.node_id), number_of(leader_id)
         # All nodes reach the quota together. If a load balancer avoided them, no client could delete keys.

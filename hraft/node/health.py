@@ -138,7 +138,8 @@ class Alarms:
         before = self._active.get(alarm.kind)
         since_seconds = self._clock.seconds() if before is None else before.since_seconds
         self._active[alarm.kind] = msgspec.structs.replace(alarm, since_seconds=since_seconds)
-        if before is None or before.members != alarm.members:
+        # The detail of a split brain says whether the node serves, and an operator must be able to read when that has changed.
+        if before is None or before.members != alarm.members or (alarm.kind == SPLIT_BRAIN and before.detail != alarm.detail):
             self._events.alarmed(alarm.kind, alarm.members, alarm.detail, ADVICE[alarm.kind])
 
     def clear(self, kind: str) -> None:

@@ -32,6 +32,7 @@ class RestoredCluster:
         return self._has_record or (self._has_directory and self._node.status().last.index > PAST_TIME_INDEX)
 
     def is_used(self) -> bool:
+        """Return False only for a restored cluster that has neither a client's write nor another member."""
         if self._unused_index is None:
             return True
         status = self._node.status()

@@ -14,7 +14,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from hraft import BlockingClient, Credentials, HraftError, Put, Unavailable
+from hraft import BlockingClient, Credentials, HraftError, Put, Refused, Unavailable
+from hraft.contrib.outages import CircuitBreaker
 from tests.support import certificates
 from tests.support.ports import free_ports
 from tests.support.processes import PATIENCE_SECONDS, wait_until
@@ -219,6 +220,19 @@ def test_in_an_outage_no_call_of_a_limiter_uses_the_client(door, strategy):
         with pytest.raises(Unavailable, match=r"until the cluster responds again.*localhost"):
             door.done(call(THREE, "ann"))
     assert door.done(storage.check()) is False
+
+
+@pytest.mark.parametrize(("code", "is_outage"), [("split_brain", True), ("not_a_number", False)])
+def test_a_cluster_with_older_data_is_an_outage(code, is_outage):
+    """The client only raises this refusal after some seconds of retries."""
+
+    def refuse():
+        raise Refused("a reason", code)
+
+    breaker = CircuitBreaker(refuse)
+    with pytest.raises(Refused), breaker.calling():
+        refuse()
+    assert is_outage == (breaker.outage is not None and breaker.outage.is_lasting())
 
 
 @pytest.mark.parametrize("end", ["closed", "collected"])
