@@ -102,8 +102,13 @@ class JoinClient:
         is_learner: bool = False,
         answers: dict[str, str] | None = None,
         ask_without_login: Ask | None = None,
+        close_connections: Callable[[], object] = lambda: None,
     ) -> None:
-        """`answers` receives the last response of each target by its address, for the dashboard."""
+        """`answers` receives the last response of each target by its address, for the dashboard.
+
+        `ask_without_login` polls the targets. It may keep its connections open until `close_connections` is called.
+        """
+        self.close_connections = close_connections
         #: The id of this node in Raft. `choose_cluster` sets it.
         self.member_id = node_id
         self._clock = clock

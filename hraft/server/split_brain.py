@@ -32,7 +32,7 @@ from hraft.node.pause import STOPPING
 from hraft.peers.commands import UNSUPPORTED_REQUEST
 from hraft.peers.interface import ServingState, ShareSightings, Transport
 from hraft.server.restored_cluster import RestoredCluster
-from hraft.server.split_brain_rule import Action, action_for, has_quorum, is_other_cluster, is_related
+from hraft.server.split_brain_rule import Action, action_for, has_quorum, is_other_cluster, is_related, is_sole_voter
 from hraft.web.admin.cluster import ClusterClaim
 
 if TYPE_CHECKING:
@@ -40,8 +40,10 @@ if TYPE_CHECKING:
 
 #: How often a node polls an address that does not respond or belongs to another cluster, and shares its sightings.
 POLL_INTERVAL_SECONDS: Final = 1.0
-#: How often a node polls an address of its own cluster. In a healthy cluster, these are all addresses.
-OWN_POLL_INTERVAL_SECONDS: Final = 5.0
+#: How often a node polls the address of another member. Polling once a second would add a tenth to its idle CPU time.
+MEMBER_POLL_INTERVAL_SECONDS: Final = 5.0
+#: How often a node polls an address that has led to the node itself.
+SELF_POLL_INTERVAL_SECONDS: Final = 60.0
 #: The sightings of another member count for this time, unless that member sends new ones.
 SHARED_LIFETIME_SECONDS: Final = 3.0
 #: After its start, a node gives the other members this time to connect and to report that they serve. Meanwhile, it asks them
@@ -177,8 +179,14 @@ class SplitBrainMonitor:
                 last_sighting = self._own_sightings[target] = await self._sighting(client, target, claim, last_sighting)
             else:
                 self._own_sightings.pop(target, None)
-                if claim is not None:
-                    interval_seconds = OWN_POLL_INTERVAL_SECONDS
+                if claim is not None and claim.life != self._life:
+                    interval_seconds = MEMBER_POLL_INTERVAL_SECONDS
+                elif claim is not None:
+                    # The address may be that of a load balancer, which only leads to another node over a new connection. For a
+                    # sole voter, each other node behind that address is another cluster.
+                    client.close_connections()
+                    if not is_sole_voter(claim) or str(target) == self._node.http_address:
+                        interval_seconds = SELF_POLL_INTERVAL_SECONDS
             if target in self._unpolled or self._own_sightings.get(target) != previous:
                 self._unpolled.discard(target)
                 self._share()

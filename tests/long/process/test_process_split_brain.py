@@ -6,6 +6,8 @@ import http.client
 import ssl
 import subprocess
 import sys
+from base64 import b64encode
+from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 from types import SimpleNamespace
 
@@ -260,12 +262,12 @@ def test_the_old_majority_does_not_replace_a_recovered_node(machines, may_block,
         n2.kill()
         start(machines.recover(n0))
         client.put("counter", "50")
-        with client.lock("nightly") as lock:
-            fence = lock.fence
+        with (lock := client.lock("nightly")):
+            fence = lock.fence.revision
         wait_for_shutdown(n1.start(), n2.start(), serving=n0)
         assert "50" == client.get("counter").text
-        with client.lock("nightly") as lock:
-            assert lock.fence > fence
+        with lock:
+            assert lock.fence.revision > fence
 
 
 @pytest.mark.parametrize("directory", ["restored", "empty"])
@@ -322,38 +324,38 @@ def test_production_survives_a_restore_by_mistake_that_gets_a_write(machines, ha
 
 
 @needs_program("etcdctl")
-def test_etcd_clients_are_refused_during_a_pause(machines):
+def test_etcd_clients_are_refused_during_a_pause(machines, request):
     n0, n1, n2, *_ = machines.start_production()
 
     def etcdctl(*words):
         line = etcdctl_command(n1.http_address, *words)
-        return subprocess.Popen(line, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        process = subprocess.Popen(line, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        request.addfinalizer(process.communicate)
+        request.addfinalizer(process.kill)
+        return process
 
     machines.cut(n0)
     start(machines.restore(n0))
     put(n0, "price", "mistake")
     put(n1, "price", "production")
-    revision = n1.ask("GET", "/v1/kv/price").json()["mod_revision"] + 1
-    with etcdctl("watch", "price", f"--rev={revision}") as watch, etcdctl("lock", "nightly", "--ttl=600") as holder:
-        try:
-            assert ["PUT\n", "price\n", "production\n"] == [watch.stdout.readline() for _ in range(3)]
-            holder.stdout.readline()
-            with etcdctl("lock", "nightly") as waiter:
-                wait_until(lambda: n1.ask("GET", "/v1/kv?prefix=nightly&count_only").json()["count"] == 2, "it waits")
-                machines.heal()
-                wait_for_pause(n0, n1, n2)
-                for words in (("put", "a", "1"), ("get", "price", "--consistency=s"), ("lease", "grant", "10")):
-                    assert "split brain" in etcdctl(*words, "--command-timeout=1s").communicate()[0]
-                assert n1.http_address in (status := etcdctl("endpoint", "status")).communicate()[0]
-                assert 0 == status.returncode
-                waiter.kill()
-            n0.terminate()
-            put(n1, "price", "resumed")
-            lines = iter(watch.stdout.readline, "")
-            assert "resumed\n" in lines, "the watch goes on after the pause"
-        finally:
-            watch.kill()
-            holder.kill()
+    watch = etcdctl("watch", "price", f"--rev={n1.ask('GET', '/v1/kv/price').json()['mod_revision'] + 1}")
+    assert ["PUT\n", "price\n", "production\n"] == [watch.stdout.readline() for _ in range(3)]
+    etcdctl("lock", "nightly", "--ttl=600").stdout.readline()
+    body = {"name": b64encode(b"nightly").decode()}
+    with ThreadPoolExecutor() as threads:
+        waiter = threads.submit(n1.ask, "POST", "/v3/lock/lock", body, PATIENCE_SECONDS)
+        wait_until(lambda: n1.ask("GET", "/v1/kv?prefix=nightly&count_only").json()["count"] == 2, "a second client waits")
+        machines.heal()
+        wait_for_pause(n0, n1, n2)
+        assert 14 == waiter.result().json()["code"]
+    for words in (("put", "a", "1"), ("get", "price", "--consistency=s"), ("lease", "grant", "10")):
+        assert "split brain" in etcdctl(*words, "--command-timeout=1s").stdout.read()
+    assert 0 == etcdctl("endpoint", "status").wait()
+
+    n0.terminate()
+    put(n1, "price", "resumed")
+    assert "resumed\n" in iter(watch.stdout.readline, ""), "the watch goes on after the pause"
+    wait_until(lambda: n1.ask("GET", "/v1/kv?prefix=nightly&count_only").json()["count"] == 1, "the waiter has left the queue")
 
 
 @pytest.mark.parametrize("release", ["0.5.0", "0.6.0"])

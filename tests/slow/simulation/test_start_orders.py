@@ -483,6 +483,17 @@ def listen(network, number, response=b""):
     return connections
 
 
+def test_a_sole_voter_finds_another_restore_behind_a_load_balancer(network, start):
+    node = start(0, "R", join(2))
+    other = start_used(network, start, 1, [])
+    balancer = network.processes[host_of(2)] = Process(network, host_of(2))
+    balancer.factories = node.factories
+    network.run(PATIENCE_SECONDS)
+    balancer.factories = other.factories
+    network.run(2.0)
+    assert "only one may serve" in node.last_words
+
+
 def test_an_address_that_is_asked_again_and_again_gets_no_credentials(network, start, tmp_path):
     (tmp_path / "token").write_text("ada:secret")
     (tmp_path / "token").chmod(0o600)
