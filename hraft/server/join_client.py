@@ -262,14 +262,14 @@ class JoinClient:
             return ClusterClaim(cluster, has_leader=check.code != 503 or "code" in check.body)
         return ClusterClaim(cluster)
 
-    async def cluster_id_at(self, target: Address) -> str:
+    async def cluster_id_at(self, target: Address, may_log_in: bool = True) -> str:
         """Return the cluster id of a target; empty if it does not tell that. Fails only with CancelledError."""
-        cluster_id = (await self._status_of(target)).body.get("cluster_id")
+        cluster_id = (await self._status_of(target, None if may_log_in else self._ask_without_login)).body.get("cluster_id")
         return cluster_id[:64] if isinstance(cluster_id, str) else ""
 
-    async def _status_of(self, target: Address) -> JoinResponse:
+    async def _status_of(self, target: Address, ask: Ask | None = None) -> JoinResponse:
         try:
-            return await self._answer(target, "/status", None)
+            return await self._answer(target, "/status", None, ask)
         except _TemporaryError as error:
             return JoinResponse(0, {"detail": str(error)})
 

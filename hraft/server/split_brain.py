@@ -5,7 +5,8 @@ A node polls each of its --join addresses for as long as it runs, because an add
 
 The members of a cluster can have different addresses in --join, or none. So a node sends its sightings to all other members over
 the Raft port, and each member applies the rule to the sightings of all of them. In this way, the whole cluster pauses together.
-The response of a member says whether it serves. That is how a node in a rolling restart finds out that its cluster serves.
+The response of a member says whether it serves, and so does its claim. In either way, a node in a rolling restart finds out that
+its cluster serves.
 
 A node only acts on addresses from the command lines of the members, so no request of a stranger can stop it.
 """
@@ -181,6 +182,9 @@ class SplitBrainMonitor:
                 self._own_sightings.pop(target, None)
                 if claim is not None and claim.life != self._life:
                     interval_seconds = MEMBER_POLL_INTERVAL_SECONDS
+                    if claim.is_voter and claim.is_serving and not self._has_served:
+                        self._has_served = True
+                        self._apply_rule()
                 elif claim is not None:
                     # The address may be that of a load balancer, which only leads to another node over a new connection. For a
                     # sole voter, each other node behind that address is another cluster.
@@ -199,10 +203,11 @@ class SplitBrainMonitor:
         return is_other_cluster(self.claim(), claim)
 
     async def _sighting(self, client: JoinClient, target: Address, claim: ClusterClaim, last: Sighting | None) -> Sighting:
-        """Return the sighting of another cluster. Ask for the id of that cluster only once, because that needs a login."""
+        """Return the sighting of another cluster. Ask for the id of that cluster only once, because that may need a login."""
         if last is not None and last.claim.cluster == claim.cluster:
             return msgspec.structs.replace(last, claim=claim)
-        cluster_id = await client.cluster_id_at(target)
+        # An unrelated node may be the new owner of an outdated address, so it gets no credentials.
+        cluster_id = await client.cluster_id_at(target, may_log_in=is_related(self.claim(), claim))
         if cluster_id == self._node.cluster_id:
             description = "a copy of this cluster"
         elif cluster_id:
@@ -294,8 +299,10 @@ class SplitBrainMonitor:
 
         # A member may be about to report that the cluster serves, which would change the action.
         is_connecting = not own.is_serving and self._clock.seconds() < self._connect_deadline and bool(self._other_members())
-        # The members must also have received the sighting first. Otherwise, those that cannot see the other cluster would serve.
-        if other is not None and action is Action.SHUT_DOWN and not is_connecting and not self._asked_members:
+        # A shutdown cannot be undone, so it waits for all open requests. That also gives the sighting to the members which
+        # cannot see the other cluster, and would serve otherwise.
+        is_asking = bool(self._other_members()) and bool(self._asked_members or self._unpolled)
+        if other is not None and action is Action.SHUT_DOWN and not is_connecting and not is_asking:
             self._end(own, other)
             return
         if action is Action.SERVE:

@@ -142,9 +142,11 @@ def test_no_sleep_randomness_or_wall_clock() -> None:
 
 @cache
 def anchors(page: Path) -> set[str]:
-    """Return the anchors of the headings of a page."""
-    titles = re.findall(r"^#+ (.+)$", page.read_text("utf-8"), re.MULTILINE)
-    return {re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-") for title in titles}
+    """Return the anchors of the headings of a page, and those that it keeps for the messages of earlier releases."""
+    text = page.read_text("utf-8")
+    titles = re.findall(r"^#+ (.+)$", text, re.MULTILINE)
+    kept = re.findall(r'^<a id="([\w-]+)"></a>$', text, re.MULTILINE)
+    return {*kept, *(re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-") for title in titles)}
 
 
 def links(path: Path) -> Iterator[tuple[Path, str]]:

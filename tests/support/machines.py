@@ -50,7 +50,7 @@ class _End(StringTransport):
         self.other = None
         self._is_lost = False
         #: The data on its way to this end. None stands for the end of the connection.
-        self._arriving = deque()
+        self.arriving = deque()
 
     def write(self, data):
         if not self.disconnecting:
@@ -68,8 +68,8 @@ class _End(StringTransport):
     abortConnection = loseConnection
 
     def _expect(self, data):
-        self._arriving.append(data)
-        if len(self._arriving) == 1:
+        self.arriving.append(data)
+        if len(self.arriving) == 1:
             self.process.callLater(_LATENCY_SECONDS, self._receive)
 
     def _receive(self):
@@ -79,7 +79,7 @@ class _End(StringTransport):
         if hosts in self._network.cuts and hosts[::-1] in self._network.cuts:
             self.process.callLater(_RETRANSMISSION_SECONDS, self._receive)
             return
-        arrived, self._arriving = self._arriving, deque()
+        arrived, self.arriving = self.arriving, deque()
         for data in arrived:
             if data is None:
                 self._lose()
@@ -148,6 +148,8 @@ class Process:
         if self.is_running:
             self.is_running, self.last_words = False, last_words
             for end in self.ends:
+                if not end.disconnecting:
+                    end.other.arriving.clear()  # It may still be in the buffers of the process.
                 end.loseConnection()
             if self.service is not None:
                 self.service._directory.close()

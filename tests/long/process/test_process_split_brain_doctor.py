@@ -109,13 +109,22 @@ def test_the_steps_of_doctor_keep_either_of_two_paused_clusters(cluster, kept):
     else:
         steps = steps_to_keep("A", out)
         assert f"1. Stop all nodes of B ({names(recovered)})" in steps
-        [source] = [node for node in old if f"`hraft recover DIR NEW` on {node.node_id}," in steps]
-        for node in (recovered, *old):
+        assert "highest term, and then the highest entry" in steps
+        recovered.terminate()
+        cluster.write("a", "after the pause")
+        for node in old:
             node.terminate()
+
+        def last_entry(node):
+            found = re.search(r"up to entry (\d+) of term (\d+)", hraft(cluster, "recover", node.directory).stdout)
+            return int(found[2]), int(found[1])
+
+        source = max(old, key=last_entry)
+        steps = steps.replace("the HTTP address of the recovered node", source.http_address)
         assert 0 == hraft(cluster, "recover", source.directory, f"{source.directory}.new").returncode
         source.directory = source.directory.with_suffix(".new")
         source.start().wait_until_started()
-        dropped, value = [node for node in cluster.nodes if node is not source], "old"
+        dropped, value = [node for node in cluster.nodes if node is not source], "after the pause"
     for node in dropped:
         start_empty(node, steps)
         node.wait_for_value("a", value)

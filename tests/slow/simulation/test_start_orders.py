@@ -222,7 +222,10 @@ def test_members_that_cannot_see_the_other_cluster_shut_down_too(network, start)
     for node in old_nodes:
         node.kill()
     start_used(network, start, 3, join(0))
+    network.cuts.add((host_of(3), host_of(0)))
     old_nodes = [start(0, options=join(3)), start(1, options=join(0)), start(2, options=join(0))]
+    network.run(4.0)
+    network.cuts.clear()
     network.run(PATIENCE_SECONDS)
     assert [False] * 3 == [node.is_running for node in old_nodes]
     assert "in the --join of 10.0.0.1:12000" in old_nodes[1].last_words
@@ -301,12 +304,28 @@ def test_a_pause_ends_watches(network, start):
 
 def test_a_restart_of_one_paused_member_does_not_choose_the_other_cluster(network, start, paused):
     paused[1].kill()
+    paused[2].is_frozen = True  # The other cluster responds before the own member does.
     restarted = start(1)
+    network.run(1.0)
+    paused[2].thaw()
     network.run(PATIENCE_SECONDS)
     assert (True, set()) == (restarted.is_running, network.writing_clusters(1.0))
     paused[0].kill()
     network.run(PATIENCE_SECONDS - 1)
     assert (1, None) == (len(network.writing_clusters(1.0)), alarm_of(restarted))
+
+
+@pytest.mark.parametrize("slow", ["Raft", "Raft and HTTP"])
+def test_a_restarted_member_learns_from_a_poll_that_its_cluster_serves(network, start, paused, slow):
+    paused[1].kill()
+    del paused[2].factories[12000]
+    paused[2].is_frozen = slow == "Raft and HTTP"
+    restarted = start(1)
+    del restarted.factories[12000]
+    network.run(2.5)
+    paused[2].thaw()
+    network.run(PATIENCE_SECONDS)
+    assert restarted.is_running
 
 
 def test_an_election_in_the_other_cluster_does_not_end_a_wait(network, start):
@@ -320,6 +339,13 @@ def test_an_election_in_the_other_cluster_does_not_end_a_wait(network, start):
     leader.kill()
     for _ in range(20):
         assert 503 == ask(network, 3, "PUT", "/v1/kv/a", 0.5)[0]
+
+
+def test_a_restored_node_acknowledges_nothing_before_a_slow_address_has_responded(network, start):
+    production = start_used(network, start, 1)
+    production.is_frozen = True
+    start(0, "R")
+    assert set() == network.writing_clusters(2.0)
 
 
 def test_a_request_just_after_the_start_waits_for_the_first_poll(network, start):
@@ -494,12 +520,16 @@ def test_a_sole_voter_finds_another_restore_behind_a_load_balancer(network, star
     assert "only one may serve" in node.last_words
 
 
-def test_an_address_that_is_asked_again_and_again_gets_no_credentials(network, start, tmp_path):
+OF_A_STRANGER = b'HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 25\r\n\r\n{"claim":{"cluster":"x"}}'
+
+
+@pytest.mark.parametrize("response", [b"", OF_A_STRANGER], ids=["no response", "unrelated cluster"])
+def test_an_address_that_is_asked_again_and_again_gets_no_credentials(network, start, tmp_path, response):
     (tmp_path / "token").write_text("ada:secret")
     (tmp_path / "token").chmod(0o600)
     start(0, "R", [*join(1), "--join-auth", str(tmp_path / "token")])
     network.run(1.0)
-    connections = listen(network, 1)
+    connections = listen(network, 1, response)
     network.run(PATIENCE_SECONDS)
     assert len(connections) > 1
     assert {(each.data.startswith(b"GET "), b"authorization" in each.data.lower()) for each in connections} == {(True, False)}

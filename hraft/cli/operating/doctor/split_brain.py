@@ -272,12 +272,14 @@ def _steps(kept: _Cluster, others: Sequence[_Cluster]) -> Iterator[str]:
         stop += " Keep the unreachable ones from starting."
     yield stop
     if any(_may_have_higher_fences(other, kept) for other in others):
+        # This must name no node. The cluster serves again after the first step, so its present leader may fall behind.
+        yield f"Stop all nodes of {kept.label} ({_names(kept)}), too. Then run `hraft recover DIR` on each of them."
         yield (
-            f"Stop all nodes of {kept.label} ({_names(kept)}), too. Run `hraft recover DIR NEW` on {kept.source.name}, and start "
-            "that node with NEW. Without this step, fencing tokens would fall."
+            "On the one with the highest term, and then the highest entry, run `hraft recover DIR NEW`, and start that node "
+            "with NEW and its usual options. Without this, fencing tokens would fall: docs/recovery.md#quorum-lost"
         )
         yield f"On all other nodes of both clusters, move the {_KEEP_DIRECTORIES}"
-        yield f"Start those nodes with empty directories. {join}."
+        yield "Start those nodes with empty directories. Their --join must include the HTTP address of the recovered node."
         return
     yield f"Move their {_KEEP_DIRECTORIES}"
     lost_members = {member.node_id for member in kept.members} - {look.name for look in kept.looks}
