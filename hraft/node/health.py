@@ -61,7 +61,8 @@ ADVICE: Final[dict[AlarmKind, str]] = {
     DATA_LOST: "stop these members, run `hraft members replace` for each, and start them with empty data directories",
     BACKUP_FAILED: "correct the reason; this node tries again every minute, and keeps its older backups",
     FOREIGN_MEMBER: (
-        "stop the node at that address, because clients may write to it; if the member has lost its data, run "
+        "first run `hraft doctor` against that address: a node that was restored or recovered may have the only copy of its "
+        "writes. Otherwise, stop the node at that address, because clients may write to it; if the member has lost its data, run "
         "`hraft members replace`, and start it with --join and an empty data directory"
     ),
     SPLIT_BRAIN: (

@@ -344,20 +344,25 @@ class SplitBrainMonitor:
         superseded_by = None
         if is_related(own, other.claim):
             superseded_by = f"{other.description} at {other.address}"
-            advice = (
-                "both come from the same data, and only one may serve. No node will start with this directory again. To join the "
-                "other cluster, move this directory away, and start the node with an empty data directory. To continue with this "
-                "data instead, stop all nodes of the other cluster, and run `hraft recover`. For a copy that is to run beside "
-                f"the other cluster, run `hraft recover`, and remove that cluster's addresses from --join. See {MANUAL}"
+            advice = "both come from the same data, and only one may serve. "
+            if own.is_restored and own.is_used:
+                advice += "KEEP THIS DIRECTORY: it has the only copy of the writes since its restore or recovery. "
+            elif own.is_used:
+                advice += "Keep this directory: it may have writes that the other cluster lacks. "
+            advice += (
+                "No node will start with this directory again. To continue with its data, stop all nodes of the other cluster, "
+                "and run `hraft recover`. To join the other cluster instead, move this directory away, run `hraft members "
+                "replace` if this node was a member there, and start it with an empty data directory. For a copy that is to run "
+                f"beside the other cluster, run `hraft recover`, and remove that cluster's addresses from --join. See {MANUAL}"
             )
         else:
             advice = (
                 "to continue with that cluster, correct or omit --join, or stop the other node if it was started without --join "
-                "by mistake; to join the other one, use an empty data directory and a new --id"
+                "by mistake; to join the other one, use an empty data directory and a new --id (keep the directory if clients "
+                "have written to this node)"
             )
         reason = (
-            f"{self._problem(other)}, but the data directory of this node belongs to cluster {self._node.cluster_id}; {advice} "
-            "(keep the directory if clients have written to this node)"
+            f"{self._problem(other)}, but the data directory of this node belongs to cluster {self._node.cluster_id}; {advice}"
         )
         self._pause.decide(f"split brain: another cluster responds at {other.address}, so this node is shutting down")
         self.stop()

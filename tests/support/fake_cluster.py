@@ -214,6 +214,8 @@ class FakeCluster:
         self.index = 0
         #: The names of the clusters that nodes report. Nodes of earlier releases report none.
         self.clusters: dict[str, str] = {}
+        #: Fields of the claim that a node reports at /v1/discovery.
+        self.claims: dict[str, dict[str, bool]] = {}
 
     @property
     def endpoints(self) -> str:
@@ -303,6 +305,9 @@ class FakeCluster:
         received = ReceivedRequest(node, method.decode(), url.path, query, sent, taken.value(), url.query)
         if received.node in self.down or received.node not in self.nodes:
             return fail(ConnectError(string="refused"))
+        if received.path == "/v1/discovery" and received.node not in self.stopped:
+            claim = {"has_leader": self.leader is not None, **self.claims.get(received.node, {})}
+            return succeed(Response(200, {"claim": claim}, self._cluster_header(received)))
         is_on_the_side, self._is_on_the_side = self._is_on_the_side, False
         if is_on_the_side or received.path in ("/livez", "/readyz/quorum"):
             if received.node in self.stopped:

@@ -162,8 +162,11 @@ class Caller:
                 self._has_checked_clusters = False
                 detail = f"{TWO_CLUSTERS}: {url} does not belong to that of the others; correct the endpoints"
                 raise Refused(detail, "two_clusters")
+            # A client that has read from a related cluster only leaves it after the checks of an ordinary call.
+            is_related = self.endpoints.cluster is not None and has_same_ids(self.endpoints.cluster, response.cluster)
+            note_cluster = self.endpoints.may_use if is_related else self.endpoints.is_in_cluster
             for each in found:
-                self.endpoints.is_in_cluster(each, response.cluster)
+                note_cluster(each, response.cluster)
 
     async def _ask_for_cluster(self, url: str, deadline: float, scope: Scope, is_first: bool) -> Response:
         """The connection to the first node will serve the calls, so it is worth a wait. The others are not needed again."""
@@ -199,6 +202,23 @@ class Caller:
                 if response.status == 200 and response.cluster == self.endpoints.cluster:
                     members = read_cluster(response.body).members
                     self.endpoints.members_reported([each.http_address for each in members if each.http_address], url)
+
+    async def has_working_cluster(self, url: str, within_seconds: float, scope: Scope) -> bool:
+        """Return whether this node belongs to the cluster of the client, and reports a leader or a majority that elects one."""
+        seconds = max(0.001, min(CLIENT_MEMBER_CHECK_SECONDS, within_seconds))
+        # The address of a member may have another owner by now. A listed endpoint may be a proxy that needs the login.
+        credentials = self.credentials if url in self.endpoints.urls else None
+        request = Request("GET", "/v1/discovery")
+        try:
+            response = await self._exchange(url, request, credentials, seconds, self.driver.seconds() + seconds, scope)
+        except (NoResponse, BadResponse):
+            return False
+        claim = problem_document(response).get("claim")
+        if response.cluster != self.endpoints.cluster or not isinstance(claim, dict):
+            return False
+        # Such a node has started with old data, and waits because the other cluster has replaced its own.
+        is_waiting = claim.get("is_paused") and not claim.get("is_serving")
+        return bool(claim.get("has_leader") or claim.get("has_majority")) and not is_waiting
 
     def _note_late(self, url: str, seconds: float) -> None:
         self.last_error = f"{url}: {response_timeout(seconds)}"
@@ -441,7 +461,9 @@ class _Call:
             self._last_error = f"{way.url}: {error}"
             ways.failed()
             return Verdict.UNKNOWN, None
-        if response.cluster is not None and caller.own_writes.missing_in(response.cluster) is not None:
+        if response.cluster != caller.endpoints.cluster and await self._stays_with_own_cluster(response):
+            verdict = self._avoid_other_cluster(ways, response)
+        elif response.cluster is not None and caller.own_writes.missing_in(response.cluster) is not None:
             verdict, response = await self._judge_unchecked(ways, response, response.cluster, silence_seconds)
         else:
             verdict = self._judge(ways, response)
@@ -556,6 +578,31 @@ class _Call:
         if response.status != 421:  # A kept connection may lead to another node than its name does now.
             self._driver.close_idle_connections()
         return Verdict.RETRY
+
+    async def _stays_with_own_cluster(self, response: Response) -> bool:
+        """Return whether the cluster of the client still works, although a response from a related cluster could replace it.
+
+        Errors of the own nodes do not show that their cluster is gone, because an election causes the same errors as a lost
+        majority. The related cluster may be a restore by mistake, which lacks the client's writes although its revision is
+        higher. So this asks the other nodes whether they still have a majority.
+        """
+        caller, endpoints = self._caller, self._caller.endpoints
+        if response.cluster is None or endpoints.cluster is None or not has_same_ids(response.cluster, endpoints.cluster):
+            return False
+        if not _is_served(response) or not endpoints.may_use(response.url, response.cluster):
+            return False
+        urls = [url for url in dict.fromkeys((*endpoints.in_order(), *endpoints.members)) if url != response.url]
+        try:
+            for url in urls:
+                if await caller.has_working_cluster(
+                    url, (self._deadline - self._driver.seconds()) / (2 * len(urls)), self._scope
+                ):
+                    return True
+        except BaseException:  # Cancelled, for example.
+            if response.stream is not None:
+                response.stream.close()
+            raise
+        return False
 
     async def _judge_unchecked(
         self, ways: Round, response: Response, cluster: str, silence_seconds: float

@@ -492,6 +492,7 @@ def test_an_open_watch_leaves_the_older_cluster_after_a_write_to_the_later_one(n
     mirror = network.run(client.mirror("").__aenter__())
     network.place(RECOVERED, OLD, None)
     network.override(1, 503, "no_leader")
+    network.claims[network.nodes[1]] = {"has_leader": False}
     client._caller._has_checked_clusters = True
     assert RECOVERED == network.name_for(client)
     network.run(client.put("a", "1"))
@@ -528,3 +529,31 @@ def test_the_watch_of_a_reader_ends_with_a_warning(network, caplog):
         f"a watch cannot continue after revision 1000001 of cluster {RECOVERED}: http://node1:11000 belongs to cluster {OLD}, "
         "which has older data"
     ] == warnings_in(caplog)
+
+
+@pytest.mark.parametrize("has_written", [True, False])
+@pytest.mark.parametrize(
+    ("claim", "stays"),
+    [
+        pytest.param({"has_leader": False, "has_majority": True}, True, id="election"),
+        pytest.param({"has_leader": True}, True, id="earlier release"),
+        pytest.param({"has_leader": True, "is_paused": True, "is_serving": True}, True, id="paused"),
+        pytest.param({"has_leader": True, "is_paused": True, "is_serving": False}, False, id="waiting"),
+        pytest.param({"has_leader": False, "has_majority": False}, False, id="majority lost"),
+    ],
+)
+def test_a_client_stays_with_a_cluster_that_has_a_majority(network, has_written, claim, stays):
+    """A restore by mistake has a higher revision than production, and must not get its clients during an election."""
+    network.place(OLD, OLD, OLD)
+    client = writer(network) if has_written else client_on(network)
+    assert OLD == network.name_for(client)
+    network.place(RESTORED, OLD, None)
+    network.override(1, 503, "no_leader")
+    network.claims[network.nodes[1]] = claim
+    restored_entries_count = network.backends[RESTORED].index
+    outcomes = [network.run(call, CLIENT_DEADLINE_SECONDS + 1) for call in (client.get("name"), client.put("a", "1"))]
+    if stays:
+        assert all(isinstance(outcome, Unavailable | Refused) for outcome in outcomes), outcomes
+        assert restored_entries_count == network.backends[RESTORED].index
+        network.overrides.clear()
+    assert (OLD if stays else RESTORED) == network.name_for(client)

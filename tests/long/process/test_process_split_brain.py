@@ -401,3 +401,23 @@ def test_an_unused_restore_shuts_down_beside_an_earlier_release(machines, tmp_pa
     command = [sys.executable, "-m", "hraft", "doctor", "--dir", str(n0.directory)]
     done = subprocess.run(command, env=machines.cluster.environment, capture_output=True, text=True)
     assert (2, True) == (done.returncode, "superseded.json" in done.stdout)
+
+
+@pytest.mark.parametrize("endpoints_count", [1, 3])
+def test_an_election_does_not_move_a_client_to_a_restore_by_mistake(machines, may_block, endpoints_count):
+    n0, n1, n2, n3, _ = machines.start_production()
+    wait_until(lambda: n0.ask("POST", "/v1/cluster/transfer", {"to": n1.node_id}).status == 200, "n1 leads")
+    endpoints = [node.http_address for node in (n0, n1, n2)][:endpoints_count]
+    with BlockingClient(endpoints, deadline_seconds=PATIENCE_SECONDS) as client:
+        client.put("price", "new")
+        start(without_join(machines.restore(n0)))
+        assert "new" == client.get("price").text
+        if endpoints_count == 3:
+            n3.join, n3.options = [n1], ()
+            start(n3)
+            wait_until(lambda: len(n3.status()["voters"]) == 4, "production has another voter")
+            wait_until(lambda: n3.ask("DELETE", f"/v1/cluster/members/{n0.node_id}").status == 200, "n0 is removed")
+            n1.kill()
+        assert "new" == client.get("price").text
+        client.put("price", "newer")
+    assert ("newer", "old") == (get(n2, "price"), get(n0, "price"))

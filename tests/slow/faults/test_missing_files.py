@@ -33,6 +33,7 @@ from hraft.storage.directory import Identity, write_identity
 from hraft.storage.files import LocalFileSystem
 from hraft.storage.snapshots import encode
 from hraft.storage.storage import Storage
+from hraft.web.startup import StartupApi
 from tests.cli.offline_samples import run
 from tests.support.held_thread import DeafReactor
 from tests.support.options import parse
@@ -61,7 +62,7 @@ def simulated_machine():
         patch.setattr("hraft.server.service.listen", lambda *_: SimpleNamespace(stop=lambda: succeed(None)))
         patch.setattr("hraft.server.service.Storage", partial(Storage, segment_bytes=SEGMENT_BYTES, padding_bytes=2000))
         # Only for speed: the routes take most of the time of a start, and no power fails here.
-        patch.setattr("hraft.server.service.node_api", lambda *_, **__: None)
+        patch.setattr("hraft.server.service.node_api", lambda *_, **__: StartupApi({}))
         patch.setattr("hraft.storage.files.fdatasync", id)
         patch.setattr("hraft.storage.files.fsync", id)
         patch.setattr("hraft.storage.files.fsync_directory", id)

@@ -124,7 +124,17 @@ def test_the_cluster_that_clients_have_used_goes_on(network, start, used):
     network.cuts.clear()
     network.run(PATIENCE_SECONDS)
     assert [node.is_running for node in nodes] == [used == 0, used == 1]
-    assert "keep the directory" in nodes[1 - used].last_words
+    assert "Keep this directory" not in nodes[1 - used].last_words
+
+
+def test_a_recovered_node_that_is_turned_away_says_first_that_it_has_writes(network, start):
+    start_used(network, start, 0).kill()
+    start(1, "o")
+    start(2, "o")
+    network.run(5.0)
+    node = start(0)
+    network.run(PATIENCE_SECONDS)
+    assert node.last_words.index("only copy of the writes") < node.last_words.index("empty data directory")
 
 
 @pytest.mark.parametrize("used", [0, 1])

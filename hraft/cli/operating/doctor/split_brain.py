@@ -185,6 +185,8 @@ def _line(cluster: _Cluster) -> str:
     if cluster.source.status:
         revision = "none" if cluster.revision is None else str(cluster.revision)  # An application has no revision.
     origin = {True: "from a restore", False: "not from a restore", None: "restore unknown"}[cluster.is_restored]
+    if cluster.is_unused:
+        origin += ", and no client has written to it"
     cluster_id = cluster.source.status.get("cluster_id", "unknown")
     nodes = _names(cluster, marks_unreachable=True)
     return f"{cluster.label}: {_state(cluster)}; nodes {nodes}; leader {leader}; revision {revision}; {origin}; id {cluster_id}"
@@ -199,7 +201,7 @@ def _state(cluster: _Cluster) -> str:
     if not cluster.has_majority:
         return "has no majority"
     if paused:
-        return "is paused"
+        return "is paused" if any(claim.is_serving for claim in cluster.claims) else "waits to start"
     return "is starting" if cluster.has_leader else "has no leader yet"
 
 
@@ -276,7 +278,7 @@ def _steps(kept: _Cluster, others: Sequence[_Cluster]) -> Iterator[str]:
         yield f"Stop all nodes of {kept.label} ({_names(kept)}), too. Then run `hraft recover DIR` on each of them."
         yield (
             "On the one with the highest term, and then the highest entry, run `hraft recover DIR NEW`, and start that node "
-            "with NEW and its usual options. Without this, fencing tokens would fall: docs/recovery.md#quorum-lost"
+            "with NEW and its usual options. Without this, fencing tokens would fall: docs/recovery.md#quorum-lost-with-systemd"
         )
         yield f"On all other nodes of both clusters, move the {_KEEP_DIRECTORIES}"
         yield "Start those nodes with empty directories. Their --join must include the HTTP address of the recovered node."
