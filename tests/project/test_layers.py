@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import re
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -134,8 +135,17 @@ def _modules() -> dict[str, Path]:
 MODULES = _modules()
 
 
-def _imports(path: Path, with_type_checking: bool = True) -> Iterator[str]:
+def _imports(path: Path, with_type_checking: bool = True) -> tuple[str, ...]:
     """Every import of a module, wherever it stands. Those of hraft's own modules begin with `hraft.`."""
+    return _cached_imports(path, with_type_checking)
+
+
+@cache
+def _cached_imports(path: Path, with_type_checking: bool) -> tuple[str, ...]:
+    return tuple(_parse_imports(path, with_type_checking))
+
+
+def _parse_imports(path: Path, with_type_checking: bool) -> Iterator[str]:
     tree = ast.parse(path.read_text("utf-8"))
     if not with_type_checking:
         tree.body = [node for node in tree.body if not (isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING")]
