@@ -94,7 +94,7 @@ def error_of(call: Callable[[Any, Any], Any], client: TwistedClient, wrong: Any)
 
 @pytest.mark.parametrize(("call", "wrong"), CASES)
 def test_wrong_types_are_refused(call: Callable[[Any, Any], Any], wrong: Any) -> None:
-    """`put("port", 8080)` used to store 8,080 NUL bytes."""
+    """`put("port", 8080)` must not convert its value: `bytes(8080)` is 8,080 NUL bytes."""
     cluster = FakeCluster()
     client = client_on(cluster)
     error = error_of(call, client, wrong)

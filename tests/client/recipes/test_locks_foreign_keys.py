@@ -44,7 +44,7 @@ def delete(cluster: FakeCluster, key: bytes) -> None:
 @pytest.mark.parametrize("name", NAMES)
 @pytest.mark.parametrize("has_lease", [False, True])
 def test_ordinary_keys_below_the_name(cluster: FakeCluster, name: bytes, has_lease: bool) -> None:
-    """`nightly/last-run` used to block the lock `nightly`, and to be reported as the leader."""
+    """A key such as `nightly/last-run` neither blocks the lock `nightly` nor is reported as the leader."""
     cluster.apply(GrantLease(3600))
     lease = cluster.apply(GrantLease(3600)).lease if has_lease else 0
     cluster.apply(Transaction((), (Put(b"nightly/" + name, b"2026-12-17", lease),), ()))

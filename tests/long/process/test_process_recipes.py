@@ -214,7 +214,7 @@ def test_every_write_once_under_kills(cluster: ProcessCluster) -> None:
 @pytest.mark.parametrize("who", ["leader", "follower"])
 @in_thread
 def test_one_stopped_node_costs_no_lock(cluster: ProcessCluster, who: str) -> None:
-    """A node after SIGSTOP accepts connections but does not respond. A third of all clients used to lose their locks to it."""
+    """A node after SIGSTOP accepts connections but does not respond. Its clients must renew their leases at another node."""
     cluster.start(3)
     with ExitStack() as closing:
         clients = [closing.enter_context(BlockingClient(endpoints(cluster), deadline_seconds=20)) for _ in range(6)]

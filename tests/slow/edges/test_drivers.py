@@ -426,7 +426,7 @@ else:
 
 
 def test_fork(endpoint: str) -> None:
-    """A child process has its own session and connections. Its writes used to be taken for repetitions of the parent's."""
+    """A child process has its own session and connections. Otherwise its writes would look like retries of the parent's."""
     # Python 3.12 and later warn about forks in a process with threads, such as the one that renews the lock.
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", FORK, endpoint]
     ended = subprocess.run(command, capture_output=True, text=True, check=False)
@@ -568,7 +568,7 @@ def test_leases_expire_while_the_machine_is_suspended() -> None:
 
 
 def test_a_cancellation_that_arrives_with_the_result() -> None:
-    """A task is cancelled whenever that happens. asyncio.wait_for used to lose some cancellations before Python 3.12."""
+    """The task must be cancelled in each order of the two. Before Python 3.12, asyncio.wait_for loses some cancellations."""
 
     async def cancel_after(steps_count: int) -> None:
         latch = AsyncioClient("localhost:1")._caller.driver.latch()
