@@ -17,10 +17,8 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from benchmarks import python_clients
-from benchmarks.fairness import fairness
 from benchmarks.floor import Floor, measure_floor
 from benchmarks.load import Figure, h2load, wrk_script
-from benchmarks.plot import bars, save_png
 from benchmarks.systems import Etcd, Hraft, HraftV3, System, checkout_of
 from hraft.etcd.messages import PutRequest, RangeRequest
 from hraft.etcd.protobuf import encode
@@ -29,7 +27,6 @@ from hraft.etcd.protobuf import encode
 KEYS_COUNT = 10_000
 VALUE = "a value of thirty-two bytes, yes."
 WARM_UP_SECONDS = 1.0
-FAIRNESS_CLIENTS_COUNT = 256
 
 
 @dataclass(frozen=True)
@@ -122,8 +119,6 @@ def compare(arguments: argparse.Namespace) -> None:
                     for system in systems if number % 2 == 0 else reversed(systems):
                         rows.append(_measure(system, load, number, arguments.seconds))
                         print(_line(rows[-1]), flush=True)
-                for system in systems if arguments.fairness else ():
-                    print(f"round {number + 1}  {system.name}: {_fairness(system, arguments.seconds)}", flush=True)
             # Afterwards, because the keys of the list make every snapshot larger.
             for number in range(arguments.rounds):
                 for each in python_clients.measure_round(systems, calls, number, arguments.seconds):
@@ -138,7 +133,6 @@ def compare(arguments: argparse.Namespace) -> None:
         print("", *python_clients.table(client_rows), sep="\n")
     if rows:
         print("", *table(rows, [load.name for load in loads], [system.name for system in systems]), sep="\n")
-        print("", *bars(_medians(rows)), sep="\n")
     print(f"\nphysical limit: {floor}")
     print("\n".join(_shares(rows, floor)))
     # The build options of Python matter more than its version; see docs/performance.md, "Which Python".
@@ -150,8 +144,6 @@ def compare(arguments: argparse.Namespace) -> None:
         document["floor"] = asdict(floor)
         document["interpreter"] = sys.version
         Path(arguments.json).write_text(json.dumps(document, indent=1), "utf-8")
-    if arguments.plot:
-        save_png(python_clients.ratios(client_rows), python_clients.BEST, arguments.plot)
 
 
 def _systems(arguments: argparse.Namespace, folder: Path) -> Iterator[System]:
@@ -187,15 +179,6 @@ def _line(row: Row) -> str:
     )
 
 
-def _medians(rows: list[Row]) -> dict[str, dict[str, float]]:
-    """Requests per second, by load and system."""
-    found: dict[str, dict[str, float]] = {}
-    for load, system in dict.fromkeys((row.load, row.system) for row in rows):
-        rates = [row.figure.per_second for row in rows if (row.load, row.system) == (load, system)]
-        found.setdefault(load, {})[system] = statistics.median(rates)
-    return found
-
-
 def table(rows: list[Row], loads: list[str], systems: list[str]) -> Iterator[str]:
     """Return a Markdown table with the medians of each system, and the median and range of the ratios to the first system."""
     first, *others = systems
@@ -227,11 +210,6 @@ def _shares(rows: list[Row], floor: Floor) -> Iterator[str]:
     for system in dict.fromkeys(row.system for row in rows if row.load == load):
         median_ms = statistics.median(row.figure.median_ms for row in rows if (row.load, row.system) == (load, system))
         yield f"  {system}: {floor.share(median_ms):.0%} of the {median_ms:.2f} ms of one client's write"
-
-
-def _fairness(system: System, seconds: float) -> str:
-    method, path, body = system.write("key-@", VALUE)
-    return str(fairness(system.port, f"{method} {path}", body, FAIRNESS_CLIENTS_COUNT, seconds))
 
 
 def _ratios(rows: list[Row], load: str, first: str, second: str) -> Iterator[float]:

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import http.client
-import json
 import re
 import shutil
 import statistics
 import subprocess
 import tempfile
-import time
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -19,7 +16,7 @@ _POST_SCRIPT = """
 local count = 0
 request = function()
   count = count + 1
-  return wrk.format("POST", "/key", nil, '{"key-' .. (count % %(keys)d) .. '":"a value of thirty-two bytes, yes."}')
+  return wrk.format("POST", "/key", nil, '{"key-' .. (count % 10000) .. '":"a value of thirty-two bytes, yes."}')
 end
 """
 
@@ -39,32 +36,9 @@ class Figure:
         return self.p99_ms / self.median_ms if self.median_ms else 0.0
 
 
-def sequential_posts(node: Node, count: int, keys: int = 1) -> Figure:
-    """Run one client that sends `POST /key` requests with this number of keys, one after the other."""
-    bodies = [
-        json.dumps({f"key-{(number * keys + key) % 10_000}": "a value of thirty-two bytes, yes." for key in range(keys)})
-        for number in range(max(1, 1000 // keys))
-    ]
-    connection = http.client.HTTPConnection("127.0.0.1", node.http_port, timeout=30)
-    times, failed = [], 0
-    began = time.monotonic()
-    for number in range(count):
-        start = time.perf_counter()
-        connection.request("POST", "/key", bodies[number % len(bodies)])
-        response = connection.getresponse()
-        response.read()
-        times.append(1000 * (time.perf_counter() - start))
-        failed += response.status != 200
-    elapsed = time.monotonic() - began
-    connection.close()
-    times.sort()
-    return Figure(count / elapsed, statistics.median(times), times[int(0.99 * len(times))], failed)
-
-
-def wrk(node: Node, clients: int, seconds: float, path: str = "/key", is_post: bool = True, keys: int = 10_000) -> Figure:
-    """Run this number of clients in parallel that write keys, or read one path."""
-    script = _POST_SCRIPT.replace("%(keys)d", str(keys)) if is_post else f'wrk.path = "{path}"'
-    return wrk_script(node.http_port, script, clients, seconds)
+def wrk(node: Node, clients: int, seconds: float) -> Figure:
+    """Run this number of clients in parallel that write keys."""
+    return wrk_script(node.http_port, _POST_SCRIPT, clients, seconds)
 
 
 def wrk_script(port: int, script: str, clients: int, seconds: float) -> Figure:
