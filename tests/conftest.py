@@ -44,10 +44,12 @@ def pytest_configure() -> None:
 
 
 def pytest_itemcollected(item: pytest.Function) -> None:
-    """Mark the tests of files that use the reactor or an event loop beside it, and those whose nodes run a reactor."""
+    """Mark the tests that tox repeats with another reactor, and those that it repeats with real starts of their nodes."""
     names = vars(item.module)
     if names.keys() & {"reactor", "pytest_twisted", "ensureDeferred", "asyncio"} or "cluster" in item.fixturenames:
         item.add_marker("real_reactor")
+    if "fork_server" in item.fixturenames and not item.get_closest_marker("real_starts"):
+        item.add_marker("forked_nodes")
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -15,8 +15,8 @@ def test_values_holders_and_exits_are_right(cluster, may_block, record_property,
 
 
 @pytest.fixture(scope="module")
-def run(tmp_path_factory):
-    with running_cases(tmp_path_factory.mktemp("cases")) as run:
+def run(tmp_path_factory, fork_server):
+    with running_cases(tmp_path_factory.mktemp("cases"), fork_server) as run:
         yield run
 
 

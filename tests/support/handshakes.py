@@ -11,7 +11,6 @@ import pytest
 
 from hraft.auth.users import hash_password, hash_token, line_of
 from hraft.kv.users import User
-from hraft.operating_system import IS_LINUX
 from tests.support import certificates
 from tests.support.processes import PATIENCE_SECONDS, PATIENT, Node, ProcessCluster
 from tests.support.requirements import needs
@@ -71,9 +70,9 @@ def started(node: Node) -> Node:
 
 
 @pytest.fixture(scope="module")
-def secured(tmp_path_factory):
+def secured(tmp_path_factory, fork_server):
     """The nodes that the tests of a module share."""
-    cluster = ProcessCluster(tmp_path_factory.mktemp("handshakes"), may_fork=IS_LINUX)
+    cluster = ProcessCluster(tmp_path_factory.mktemp("handshakes"), fork_server=fork_server)
     yield Secured(cluster)
     cluster.close()
 

@@ -9,7 +9,7 @@ To avoid random failures:
 - A node writes its log in a thread: use `node.wait_for_log(words)`. Check at the end that something is *not* in the log.
 - Nodes start from a fork server, and so share one hash seed, unless the test changes their command or environment. A test of
   the start itself, or of a process's command line or umask, needs the mark `real_starts`. `HRAFT_REAL_STARTS=1` applies that to
-  all tests, as the release run does.
+  all tests. A release repeats the tests that use the fixture `fork_server` in this way.
 - Take ports from `tests/support/ports.py`.
 """
 
@@ -123,8 +123,8 @@ class Node:
         with self.log_path.open("ab") as log:
             self._log_begin = log.tell()
             command, environment = self.command(), self.environment()
-            if self.cluster.may_fork and command[: len(TWIST)] == TWIST and environment == self.cluster.plain_environment:
-                self.process = ForkedTwist(command[len(TWIST) :], environment, self.log_path)
+            if self.cluster.fork_server and command[: len(TWIST)] == TWIST and environment == self.cluster.plain_environment:
+                self.process = self.cluster.fork_server(command[len(TWIST) :], environment, self.log_path)
             else:
                 # Python looks for modules in the current directory first.
                 self.process = subprocess.Popen(
@@ -270,9 +270,9 @@ class Node:
 class ProcessCluster:
     """The nodes of one cluster."""
 
-    def __init__(self, folder: Path, reactor: str = "default", *, may_fork: bool = False) -> None:
-        """With `may_fork`, plain nodes come from a fork server. They share one hash seed, and skip the imports of a start."""
-        self.may_fork = may_fork and not os.environ.get("HRAFT_REAL_STARTS")
+    def __init__(self, folder: Path, reactor: str = "default", *, fork_server: type[ForkedTwist] | None = None) -> None:
+        """With the fixture `fork_server`, plain nodes are forked. They share one hash seed, and skip the imports of a start."""
+        self.fork_server = fork_server
         OPEN_CLUSTERS.add(self)
         self.folder = folder
         self.nodes: list[Node] = []

@@ -51,8 +51,8 @@ class Site:
 
 
 @pytest.fixture(scope="module", params=[False, True], ids=["plain", "tls"])
-def site(request, tmp_path_factory):
-    cluster = ProcessCluster(tmp_path_factory.mktemp("nodes"), may_fork=True)
+def site(request, tmp_path_factory, fork_server):
+    cluster = ProcessCluster(tmp_path_factory.mktemp("nodes"), fork_server=fork_server)
     try:
         made = Site(cluster, request.param)
         yield made

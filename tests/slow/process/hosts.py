@@ -174,7 +174,7 @@ def run_case(cluster: ProcessCluster, url: str, case: str) -> None:
 
 
 @contextmanager
-def running_cases(folder: Path):
+def running_cases(folder: Path, fork_server):
     """Yield a function that runs a case, directly or behind nginx. All of them share a node."""
 
     def run(case: str, route: str = "nginx") -> None:
@@ -183,7 +183,7 @@ def running_cases(folder: Path):
         finally:
             node.send_signal(signal.SIGCONT)
 
-    with closing(ProcessCluster(folder, may_fork=True)) as cluster:
+    with closing(ProcessCluster(folder, fork_server=fork_server)) as cluster:
         [node] = cluster.start(1, "--inmem")
         with nginx(cluster, plain_nginx(node)) as proxy:
             yield run

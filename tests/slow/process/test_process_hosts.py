@@ -8,8 +8,8 @@ pytestmark = NEEDS
 
 
 @pytest.fixture(scope="module")
-def run(tmp_path_factory):
-    with running_cases(tmp_path_factory.mktemp("cases")) as run:
+def run(tmp_path_factory, fork_server):
+    with running_cases(tmp_path_factory.mktemp("cases"), fork_server) as run:
         yield run
 
 

@@ -46,10 +46,10 @@ def options(folder):
 
 
 @pytest.fixture(scope="module")
-def expected(tmp_path_factory):
+def expected(tmp_path_factory, fork_server):
     """The outcome of each form in a cluster of this version."""
     folder = tmp_path_factory.mktemp("upgraded")
-    with closing(ProcessCluster(folder, may_fork=True)) as cluster:
+    with closing(ProcessCluster(folder, fork_server=fork_server)) as cluster:
         [node] = cluster.start(1, *options(folder))
         with closing(Sender(node)) as sender:
             return {name: sender.outcome(form, node) for name, form in all_forms().items()}
