@@ -128,6 +128,8 @@ def patch_after_fork():
     """The order of `gunicorn --preload --worker-class gevent`. A socket of gevent works only in the thread that has opened it."""
     changes = []
     client.mirror(f"{KEY}/", on_change=changes.append).sync()
+    # Python 3.12 and later warn about a fork in a process with threads, which is the subject of this case.
+    warnings.filterwarnings("ignore", "This process .* is multi-threaded", DeprecationWarning)
     if not (child := os.fork()):
         from gevent import monkey
 

@@ -16,8 +16,6 @@ from hraft.kv.commands import Set, encode_command
 from hraft.testing import Cluster, SafetyViolation
 from tests.support.requirements import needs_library
 
-needs_python_311 = pytest.mark.skipif(sys.version_info < (3, 11), reason="asyncio has no TaskGroup and no timeout")
-
 
 @pytest.fixture
 def simulated():
@@ -213,14 +211,15 @@ def test_sleep_and_timeouts_take_simulated_time(simulated):
     assert simulated.run(main()) == pytest.approx(began_at + 5, abs=0.001)
 
 
-@needs_python_311
-def test_a_timeout_cancels_a_task_group(simulated):
-    async def main():
-        async with asyncio.timeout(1), asyncio.TaskGroup() as group:
-            group.create_task(forever())
+if sys.version_info >= (3, 11):  # Python 3.10 has no asyncio.TaskGroup and no asyncio.timeout.
 
-    with pytest.raises(TimeoutError):
-        simulated.run(main())
+    def test_a_timeout_cancels_a_task_group(simulated):
+        async def main():
+            async with asyncio.timeout(1), asyncio.TaskGroup() as group:
+                group.create_task(forever())
+
+        with pytest.raises(TimeoutError):
+            simulated.run(main())
 
 
 def test_tasks_and_generators_that_remain_can_clean_up_with_a_client(simulated):
