@@ -7,14 +7,17 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from random import Random
 from typing import NamedTuple
 
 from hraft.errors import FormatUnknown, LogCorrupted
-from hraft.raft.types import ORIGIN, EntryId, HardState, Save, Snapshot
-from hraft.simulation.machine.disk import SimulatedDisk
-from hraft.simulation.machine.node import CLUSTER_ID, Observer, SimulatedNode
+from hraft.raft.codec import new_entry
+from hraft.raft.types import ORIGIN, EntryId, EntryKind, HardState, Save, Snapshot
+from hraft.simulation.machine.disk import PowerCut, SimulatedDisk
+from hraft.simulation.machine.node import CLUSTER_ID, Observer, SimulatedNode, cut_before_sync
+from hraft.simulation.machine.shape import Shape
 from hraft.simulation.machine.trace import Violation
 from hraft.storage.storage import Recovered, Storage
 
@@ -154,7 +157,7 @@ class DiskChecks(Observer):
 
     def check_after_power_cut(self, node: SimulatedNode) -> None:
         """Check what the disk would hold after a power cut now that loses everything without fsync (D14). Raises Violation."""
-        self.expected(node).check(_start(node.disk.after_crash(lambda low, high: low), CLUSTER_ID).log)
+        self.expected(node).check(_start(node.disk.after_crash(_lose_everything), CLUSTER_ID).log)
 
 
 # --- damaged files ----------------------------------------------------------------------------------
@@ -208,12 +211,19 @@ def check_damaged_copies(disk: SimulatedDisk, cluster_id: str, random: Random) -
 def _start(disk: SimulatedDisk, cluster_id: str) -> _Found:
     """Return what a start finds on a disk. Raises Violation if it refuses the disk."""
     storage = Storage(disk, disk.root, cluster_id)
-    try:
+    with _reporting_refusal():
         log = storage.recover()
         if log.snapshot is None:
             return _Found(log, [])
         with storage.read_snapshot(log.snapshot) as lines:
             return _Found(log, list(lines))
+
+
+@contextmanager
+def _reporting_refusal() -> Iterator[None]:
+    """Raise Violation if the storage refuses its disk."""
+    try:
+        yield
     except (LogCorrupted, FormatUnknown) as error:
         raise Violation("a start can read the disk after a crash", str(error)) from error
 
@@ -262,3 +272,47 @@ def without_files(disk: SimulatedDisk, paths: Iterable[str], cluster_id: str) ->
 
 def _lose_nothing(low: int, high: int) -> int:
     return high - 1
+
+
+def _lose_everything(low: int, high: int) -> int:
+    return low
+
+
+# --- torn writes ------------------------------------------------------------------------------------
+
+
+def check_torn_save(disk: SimulatedDisk, cluster_id: str, shape: Shape, random: Random) -> None:
+    """Tear a large save on a copy of a disk, and check that later saves survive another power cut (D5). Raises Violation.
+
+    The crashes of a simulation run rarely tear a save. Even then, the next saves usually overwrite the torn batch, which hides a
+    start that has not removed it. So the torn batch here is larger than a segment, and the next saves cover only a part of it.
+    """
+    disk = disk.after_crash(_lose_nothing)
+    expected = ExpectedDisk()
+    storage = Storage(disk, disk.root, cluster_id, shape.segment_bytes, shape.padding_bytes)
+    with _reporting_refusal():
+        expected.reset(storage.recover())
+    expected.pending = _next_save(expected, 2 * shape.segment_bytes)
+    disk.fault = cut_before_sync(0)
+    with suppress(PowerCut):
+        storage.save(expected.pending)
+
+    disk = disk.after_crash(random.randrange)
+    storage = Storage(disk, disk.root, cluster_id, shape.segment_bytes, shape.padding_bytes)
+    with _reporting_refusal():
+        recovered = storage.recover()
+    expected.check(recovered)
+    expected.reset(recovered)
+    # Two of these saves fill any segment, so at least one new segment follows the segment with the torn batch.
+    for _ in range(3):
+        save = _next_save(expected, shape.segment_bytes // 2)
+        storage.save(save)
+        expected.save(save)
+    expected.check(_start(disk.after_crash(_lose_everything), cluster_id).log)
+
+
+def _next_save(expected: ExpectedDisk, size_bytes: int) -> Save:
+    """Return a save that appends one entry of about this size, in a new term."""
+    term = expected.hard_state.term + 1
+    entry = new_entry(expected.last_index + 1, term, EntryKind.COMMAND, b'"%b"' % (b"x" * size_bytes))
+    return Save(0, HardState(term), entries=(entry,))

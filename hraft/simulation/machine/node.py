@@ -595,3 +595,14 @@ def power_cut_after(operations_count: int) -> Fault:
         left -= 1
 
     return fault
+
+
+def cut_before_sync(syncs_count: int) -> Fault:
+    """Return a fault that allows so many syncs of files or directories, and raises PowerCut before the next one."""
+    cut = power_cut_after(syncs_count)
+
+    def fault(operation: str, path: str) -> None:
+        if operation in ("fdatasync", "fsync", "fsync_directory"):
+            cut(operation, path)
+
+    return fault

@@ -16,7 +16,7 @@ from hraft.kv.store import KeyValueStore
 from hraft.raft.quorum import majority_count
 from hraft.raft.types import EntryKind, Role
 from hraft.simulation.checks.checked_world import CheckedWorld
-from hraft.simulation.checks.disk_check import check_damaged_copies
+from hraft.simulation.checks.disk_check import check_damaged_copies, check_torn_save
 from hraft.simulation.checks.store_check import check_invariants, check_restored
 from hraft.simulation.machine.node import CLUSTER_ID, SimulatedNode
 from hraft.simulation.machine.trace import Violation
@@ -55,6 +55,8 @@ def check_end(world: CheckedWorld, workload: Workload | None) -> None:
     _check_equal_states(world)
     _check_logs(world)
     _check_disks(world)
+    if workload is not None:
+        check_torn_save(world.members()[0].disk, world.cluster_id, world.shape, world.stream("torn save"))
     gc.collect()  # Makes Deferreds log their unhandled errors.
     world.run(0.0)
     if workload is not None:

@@ -6,12 +6,14 @@ from random import Random
 from unittest import TestCase
 from unittest.mock import patch
 
+import pytest
 from msgspec.structs import replace
 
 from hraft.raft.codec import new_entry
 from hraft.raft.types import Entry, EntryId, EntryKind, HardState, Install, Save, Snapshot
-from hraft.simulation.checks.disk_check import ExpectedDisk, check_damaged_copies
+from hraft.simulation.checks.disk_check import ExpectedDisk, check_damaged_copies, check_torn_save
 from hraft.simulation.machine.disk import SimulatedDisk
+from hraft.simulation.machine.shape import draw_shape
 from hraft.simulation.machine.trace import Violation
 from hraft.storage.storage import Recovered, Storage
 
@@ -69,6 +71,21 @@ class DamagedCopiesTests(TestCase):
         path = next(path for path in self.disk.contents() if "/log/" in path)
         self.disk.put(path, b"junk")
         self.assertRaisesRegex(Violation, "a start can read the disk after a crash", self.check)
+
+
+@pytest.mark.parametrize("make_disk", [written, lambda: SimulatedDisk("d")], ids=["written", "empty"])
+def test_saves_after_a_torn_save_survive_and_the_original_disk_does_not_change(make_disk) -> None:
+    disk = make_disk()
+    before = disk.contents()
+    for seed in range(SEEDS_COUNT):
+        check_torn_save(disk, "c", draw_shape(seed), Random(seed))
+    assert before == disk.contents()
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_a_torn_batch_that_is_not_removed_is_detected(seed: int) -> None:
+    with patch("hraft.storage.storage.repair"), pytest.raises(Violation, match="later segments follow"):
+        check_torn_save(written(), "c", draw_shape(seed), Random(seed))
 
 
 class ExpectedDiskTests(TestCase):
