@@ -26,7 +26,7 @@ from hraft.simulation.clients import run as client_worlds
 from hraft.simulation.clients.plan import Plan, draw_plan
 from hraft.simulation.machine.shape import ALL_KINDS, WORLD_SECONDS, Selection
 from hraft.simulation.machine.trace import Violation
-from hraft.simulation.nodes.faults import HEALTHY_NETWORK, FaultInjector
+from hraft.simulation.nodes.faults import HEALTHY_NETWORK, FaultInjector, kill_first_start
 from hraft.simulation.nodes.final_checks import check_end
 from hraft.simulation.nodes.workload import Workload
 from hraft.simulation.result import WorldResult
@@ -52,7 +52,7 @@ def run(selection: Selection) -> WorldResult:
     rule = detail = ""
     try:
         world.network.faults = HEALTHY_NETWORK
-        world.form()
+        world.form(before_start=kill_first_start)
         world.network.faults = shape.messages
         workload.start()
         faults = FaultInjector(world)

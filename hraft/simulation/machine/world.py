@@ -56,14 +56,19 @@ class World(Platform):
         self.nodes[node.node_id] = node
         return node
 
-    def form(self) -> None:
-        """Form the cluster: the first node bootstraps it, the others join one by one."""
+    def form(self, before_start: Callable[[SimulatedNode], None] = lambda node: None) -> None:
+        """Form the cluster: the first node bootstraps it, the others join one by one.
+
+        `before_start` is called with each node while its disk is still empty.
+        """
         first = self.add_node()
+        before_start(first)
         first.feature_level = self.shape.release_level
         first.start(bootstrap=True)
         self.run_until(lambda: self.leader() is not None, FORM_SECONDS, "the first node leads")
         for _ in range(self.shape.nodes_count - 1):
             node = self.add_node()
+            before_start(node)
             node.feature_level = self.shape.release_level
             node.start()
             self.join(node)

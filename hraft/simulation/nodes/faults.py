@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from random import Random
 
 from twisted.internet.defer import Deferred
@@ -21,11 +22,13 @@ from hraft.raft.quorum import majority_count
 from hraft.raft.types import Role, Save
 from hraft.simulation.checks.checked_world import CheckedWorld
 from hraft.simulation.checks.disk_check import without_files
+from hraft.simulation.machine.disk import PowerCut
 from hraft.simulation.machine.network import Faults, Link, links_between
-from hraft.simulation.machine.node import SimulatedNode, power_cut_after
+from hraft.simulation.machine.node import SimulatedNode, cut_before_sync, power_cut_after
 from hraft.simulation.machine.shape import FAULT_KINDS, NODES_COUNT_LIMIT
 from hraft.simulation.machine.trace import Violation
 from hraft.simulation.machine.world import Joiner
+from hraft.storage.storage import Storage
 
 # --- network --------------------------------------------------------------------------------------
 
@@ -175,6 +178,7 @@ def _restore(world: CheckedWorld, links: list[Link], what: str) -> None:
 _PAUSED_ISOLATED_SHARE = 0.5
 _START_CUT_SHARE = 0.15
 _OPERATIONS_OF_A_START_COUNT = 30
+_SYNCS_OF_A_FIRST_START_COUNT = 4
 
 
 def crash(world: CheckedWorld, random: Random) -> None:
@@ -279,6 +283,23 @@ def start(world: CheckedWorld, random: Random, node: SimulatedNode) -> None:
         if has_power_cut:
             world.marks.hit("the power failed during a start")
         world.clock.schedule(random.uniform(0.2, 2.0), None, start, (world, random, node))
+
+
+def kill_first_start(node: SimulatedNode) -> None:
+    """Start the storage of a new node, and kill it just before one of its syncs (D11). Do nothing in a run without faults.
+
+    The next start finds files and directories that exist, but are not durable yet. `SimulatedNode.crash` cannot cause this state,
+    because everything that survives it is durable.
+    """
+    world, disk = node.world, node.disk
+    if not world.shape.faults:
+        return
+    syncs_count = world.stream(f"first start/{node.node_id}").randrange(_SYNCS_OF_A_FIRST_START_COUNT)
+    world.trace.record("the first start of %s is killed after %s syncs", node.node_id, syncs_count)
+    disk.fault = cut_before_sync(syncs_count)
+    with suppress(PowerCut):
+        Storage(disk, disk.root, world.cluster_id).recover()
+    disk.fault = None
 
 
 def _pause(world: CheckedWorld, random: Random, nodes: list[SimulatedNode]) -> float:
