@@ -1,4 +1,4 @@
-"""Run each fuzz target briefly, and check that it detects a planted bug. `python -m tests.release.fuzz` runs longer."""
+"""Run each fuzz target briefly, and check that it detects a mutation. `python -m tests.release.fuzz` runs longer."""
 
 from __future__ import annotations
 
@@ -111,7 +111,7 @@ PLANTED: dict[str, tuple[str, Any]] = {
 
 @pytest.mark.parametrize("name", TARGETS)
 def test_a_planted_bug_is_found(name: str) -> None:
-    """Each target detects its planted bug, and its report is sufficient to repeat the failure."""
+    """Each target detects its mutation, and its report is sufficient to repeat the failure."""
     replaced, by = PLANTED[name]
     mutator = Mutator(samples_of(name), seed=1)
     with mock.patch(replaced, by), pytest.raises(Broken) as caught:

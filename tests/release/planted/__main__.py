@@ -1,96 +1,63 @@
-"""Plant each bug in a copy of hraft, and show which unit test and how many simulated worlds are needed to find it.
+"""Run the mutation tests: the simulator must find each bug of `bugs.py` in a copy of hraft.
 
-    python -m tests.release.planted --jobs 2 --tests-first   whether each one is found at all
-    python -m tests.release.planted --jobs 2 --write         also in how many worlds, for findings.md; some hours
-    python -m tests.release.planted --worlds-only D1a S2c    some
+    python -m tests.release.planted --jobs 2    all bugs
+    python -m tests.release.planted D5b L4      some bugs
 
-Exit status 1: a bug was found neither by a test nor by a simulated world, or by no test although findings.md names one. Without
---tests-first also if no world has found a bug that the simulator could show. findings.md lists such bugs: they are where the
-simulator's faults are too tame.
+A bug is found if a check of the simulator fails in a run that passes without the bug. A crash of the simulator does not
+count. The exit status is 1 unless all bugs are found.
 """
 
 from __future__ import annotations
 
 import argparse
 import sys
-import tempfile
-from concurrent.futures import ThreadPoolExecutor, as_completed
-from pathlib import Path
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 
-from tests.release.planted.finders import found_by_simulator, found_by_tests
-from tests.release.planted.findings import PAGE, Finding, read, write
-from tests.release.planted.planted_bug import PlantedBug, plant
-from tests.release.planted.table import BUGS
+from tests.release.planted.bugs import BUGS
+from tests.release.planted.search import search
 
 
-def parser() -> argparse.ArgumentParser:
-    """Parse the command line."""
-    options = argparse.ArgumentParser(prog="python -m tests.release.planted", description=(__doc__ or "").partition("\n")[0])
-    options.add_argument("--seeds", type=int, default=300, help="worlds to try for each bug (default 300)")
-    options.add_argument("--seconds", type=float, default=60.0, help="simulated, of each world (default 60)")
-    options.add_argument("--limit", type=float, default=300.0, help="real seconds for the worlds of one bug (default 300)")
-    options.add_argument("--jobs", type=int, default=1, help="bugs to plant at a time (default 1)")
-    options.add_argument("--tests-first", action="store_true", help="worlds only for bugs that no unit test finds")
-    options.add_argument("--worlds-only", action="store_true", help="no unit tests")
-    options.add_argument("--all-worlds", action="store_true", help="worlds also for what they are not thought to show")
-    options.add_argument("--write", action="store_true", help="write what is found into tests/release/planted/findings.md")
-    options.add_argument("rules", nargs="*", help="E1a, L4, ...; default: all")
-    return options
-
-
-def find(bug: PlantedBug, known: Finding, options: argparse.Namespace) -> Finding:
-    """Plant one bug and run the tests and simulations."""
-    test = worlds = broken = ""
-    with tempfile.TemporaryDirectory() as folder:
-        plant(bug, Path(folder))
-        if not options.worlds_only:
-            test = found_by_tests(Path(folder), bug.area, known.test)
-        if not (options.tests_first and test) and (options.all_worlds or not bug.unseen):
-            found = found_by_simulator(Path(folder), options.seeds, options.seconds, options.limit, bug.area)
-            worlds, broken = (str(found.count), found.rule) if found.rule else (f"> {found.count}", "")
-            if found.rule == "unhandled exception":
-                broken += f": {found.what.partition(':')[0].rpartition('.')[2]}"
-    return Finding(test, worlds, broken)
-
-
-def tell(bug: PlantedBug, finding: Finding) -> None:
-    """Return the report of one bug."""
-    sys.stdout.write(f"{bug.rule:7} {bug.what}\n        test:   {finding.test or '-'}\n")
-    sys.stdout.write(f"        worlds: {finding.worlds or '-'} {finding.broken or bug.unseen}\n")
-    sys.stdout.flush()
-
-
-def is_missed(bug: PlantedBug, finding: Finding, known: Finding, options: argparse.Namespace) -> bool:
-    """Return whether the run fails because of this bug. `known` is its row in findings.md."""
-    if known.test and not finding.test and not options.worlds_only:
-        return True
-    return finding.worlds_count is None and (not finding.test or (not bug.unseen and not options.tests_first))
-
-
-def main() -> int:
-    """Run the command line."""
-    options = parser().parse_args()
+def main(arguments: Sequence[str]) -> int:
+    """Run the command line, and return the exit status."""
+    parser = argparse.ArgumentParser(
+        prog="python -m tests.release.planted", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--seeds", type=int, default=100, help="the most simulation runs for each bug (default 100)")
+    parser.add_argument("--jobs", type=int, default=1, help="the number of parallel processes (default 1)")
+    parser.add_argument("rules", nargs="*", help="ids of bugs, such as E1a (default: all)")
+    options = parser.parse_args(arguments)
     unknown = sorted(set(options.rules) - {bug.rule for bug in BUGS})
     if unknown:
-        sys.stdout.write(f"no such bug: {', '.join(unknown)}\n")
-        return 64
+        parser.error(f"no such bug: {', '.join(unknown)}; see tests/release/planted/bugs.py")
     bugs = [bug for bug in BUGS if not options.rules or bug.rule in options.rules]
-    missed, known = [], read(PAGE.read_text("utf-8"))
+
+    missed = []
+    failed_seeds = set()
     with ThreadPoolExecutor(options.jobs) as pool:
-        running = {pool.submit(find, bug, known.get(bug.rule, Finding()), options): bug for bug in bugs}
-        try:
-            for done in as_completed(running):
-                bug, finding = running[done], done.result()
-                tell(bug, finding)
-                if is_missed(bug, finding, known.get(bug.rule, Finding()), options):
-                    missed.append(bug.rule)
-                if options.write:
-                    PAGE.write_text(write(PAGE.read_text("utf-8"), {bug.rule: finding}), "utf-8")
-        finally:
-            pool.shutdown(cancel_futures=True)
-    sys.stdout.write(f"{len(bugs) - len(missed)} of {len(bugs)} found; not found: {', '.join(missed) or 'none'}\n")
+        outcomes = pool.map(lambda bug: search(bug, range(options.seeds)), bugs)
+        for bug, outcome in zip(bugs, outcomes, strict=True):
+            if outcome.seed is None:
+                missed.append(bug.rule)
+                result = f"MISSED: {outcome.message or 'all runs passed'}"
+            else:
+                failed_seeds.add(outcome.seed)
+                result = f"seed {outcome.seed}: {outcome.message}"
+            _report(f"{bug.rule:7} {bug.what}\n        {result}")
+
+    # A seed that also fails without a mutation would seem to find every bug.
+    control = search(None, sorted(failed_seeds))
+    if control.message:
+        _report(f"the results are invalid, because a run fails without a mutation: {control}")
+        return 1
+    _report(f"{len(bugs) - len(missed)} of {len(bugs)} found; missed: {', '.join(missed) or 'none'}")
     return 1 if missed else 0
 
 
+def _report(text: str) -> None:
+    sys.stdout.write(f"{text}\n")
+    sys.stdout.flush()
+
+
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main(sys.argv[1:]))
