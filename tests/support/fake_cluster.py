@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import base64
 import json
-from bisect import insort
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -15,10 +14,8 @@ from functools import cached_property
 from typing import Any
 from urllib.parse import unquote_to_bytes, urlsplit
 
-from twisted.internet.base import DelayedCall
 from twisted.internet.defer import CancelledError, Deferred, fail, maybeDeferred, succeed
 from twisted.internet.error import ConnectError, ConnectionDone, ConnectionLost
-from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 from twisted.web._newclient import ResponseNeverReceived
@@ -35,6 +32,7 @@ from hraft.kv.commands import prefix_end
 from hraft.kv.records import Record
 from hraft.kv.store import KeyValueStore
 from hraft.limits import DEFAULTS, StoreLimits
+from tests.support.ordered_clock import OrderedClock
 from tests.support.web_doubles import FakeApplied, FakeLeaseTimes, FakeNode, Served
 
 #: The limits of lists that ask for none. They are small, so that a few items need several pages.
@@ -171,25 +169,6 @@ class Stream:
             self.cluster.streams.remove(self)
         if protocol is not None:
             protocol.connectionLost(Failure(reason or ConnectionDone()))
-
-
-class OrderedClock(Clock):
-    """Inserts each timer at its place. Twisted's clock sorts all of them twice for each, and tests have thousands.
-
-    A timer must not be reset or delayed, which the clients never do.
-    """
-
-    def callLater(self, delay: float, function: Callable[..., object], *arguments: object, **keywords: object) -> DelayedCall:
-        call = DelayedCall(self.seconds() + delay, function, arguments, keywords, self.calls.remove, lambda _: None, self.seconds)
-        insort(self.calls, call, key=DelayedCall.getTime)
-        return call
-
-    def advance(self, amount: float) -> None:
-        self.rightNow += amount
-        while self.calls and self.calls[0].getTime() <= self.seconds():
-            call = self.calls.pop(0)
-            call.called = 1
-            call.func(*call.args, **call.kw)
 
 
 @implementer(IAgent)

@@ -20,6 +20,7 @@ from hraft.peers.interface import ChunkEnvelope, PeerIdentity, PeerRequest, Rece
 from hraft.peers.transport import AmpTransport
 from hraft.peers.wire import BoxParser, serialized
 from hraft.raft.types import Envelope
+from tests.support.ordered_clock import OrderedClock
 
 #: A Twisted transport says that it is full when it holds more.
 FULL_BYTES = 64 * 1024
@@ -132,7 +133,7 @@ class Network:
     """`listening` by address; `dialled` is every attempt; `silent` addresses never answer."""
 
     def __init__(self) -> None:
-        self.clock = Clock()
+        self.clock = OrderedClock()
         self.listening: dict[str, Any] = {}
         self.silent: set[str] = set()
         self.dialled: list[str] = []

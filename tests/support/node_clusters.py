@@ -7,7 +7,6 @@ from random import Random
 from typing import Any
 
 from twisted.internet.defer import Deferred
-from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from hraft.feature_level import FEATURE_LEVEL
@@ -22,6 +21,7 @@ from hraft.raft.types import Envelope, Role
 from hraft.simulation.machine.network import Faults, Network, SimulatedTransport
 from hraft.storage.files import MemoryFileSystem
 from hraft.storage.storage import Storage
+from tests.support.ordered_clock import OrderedClock
 from tests.support.simulated_thread import SimulatedThread
 
 CLUSTER_ID = "c1"
@@ -152,7 +152,7 @@ class Cluster:
     """Nodes and the time they live in."""
 
     def __init__(self, seed: int = 1, faults: Faults | None = None, **options: Any) -> None:
-        self.clock = Clock()
+        self.clock = OrderedClock()
         self.random = Random(seed)
         self.network = Network(self.clock, Random(seed + 1), faults)
         self.options = options
@@ -185,19 +185,16 @@ class Cluster:
 
     def run(self, seconds: float) -> None:
         end = self.clock.seconds() + seconds
-        while self._next_time() <= end:
-            self._go_to(self._next_time())
+        while self.clock.next_seconds() <= end:
+            self._go_to(self.clock.next_seconds())
         self._go_to(end)
 
     def run_until(self, holds: Callable[[], bool], what: str, within_seconds: float = 30.0) -> None:
         end = self.clock.seconds() + within_seconds
         while not holds():
-            if self._next_time() > end:
+            if self.clock.next_seconds() > end:
                 raise AssertionError(f"not within {within_seconds} s: {what}")
-            self._go_to(self._next_time())
-
-    def _next_time(self) -> float:
-        return min((call.getTime() for call in self.clock.getDelayedCalls()), default=float("inf"))
+            self._go_to(self.clock.next_seconds())
 
     def _go_to(self, seconds: float) -> None:
         self.clock.advance(max(0.0, seconds - self.clock.seconds()))
