@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from twisted.internet.task import Clock
@@ -92,15 +92,20 @@ class FakeStream:
 
     hub: Hub
     room_bytes: int | None = None
-    data: bytes = b""
+    portions: list[bytes] = field(default_factory=list)
     unread_bytes: int = 0
     is_full: bool = False
     ended_with: bytes | None = None
     watcher: Watcher | None = None
 
+    @property
+    def data(self) -> bytes:
+        """All that was sent."""
+        return b"".join(self.portions)
+
     def send(self, data: bytes) -> None:
         assert not self.is_full and self.ended_with is None
-        self.data += data
+        self.portions.append(data)
         self.unread_bytes += len(data)
         if self.room_bytes is not None and self.unread_bytes >= self.room_bytes:
             self.is_full = True
