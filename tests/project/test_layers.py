@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.project.syntax_trees import parsed, statements_in
 from tests.support.paths import ROOT
 
 #: What every package may import.
@@ -146,10 +147,10 @@ def _cached_imports(path: Path, with_type_checking: bool) -> tuple[str, ...]:
 
 
 def _parse_imports(path: Path, with_type_checking: bool) -> Iterator[str]:
-    tree = ast.parse(path.read_text("utf-8"))
+    body = parsed(path).body
     if not with_type_checking:
-        tree.body = [node for node in tree.body if not (isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING")]
-    for node in ast.walk(tree):
+        body = [node for node in body if not (isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING")]
+    for node in statements_in(body):
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
@@ -278,7 +279,7 @@ def test_the_http_server_knows_no_route() -> None:
     literals = [
         (path.name, node.value)
         for path in (ROOT / "hraft" / "http").glob("*.py")
-        for node in ast.walk(ast.parse(path.read_text("utf-8")))
+        for node in ast.walk(parsed(path))
         if isinstance(node, ast.Constant) and isinstance(node.value, bytes)
     ]
     assert len(literals) > 20

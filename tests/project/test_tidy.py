@@ -10,6 +10,7 @@ from itertools import chain
 from pathlib import Path
 from typing import NamedTuple
 
+from tests.project.syntax_trees import parsed, statements_in
 from tests.scenarios import statements
 from tests.support.paths import ROOT
 
@@ -39,26 +40,24 @@ BANNED_CALLS = {
 
 
 class Source(NamedTuple):
-    """A Python file: its path in the project, its text, its syntax tree and all nodes of the tree."""
+    """A Python file: its path in the project and its text."""
 
     path: str
     text: str
-    tree: ast.Module
-    nodes: list[ast.AST]
+
+    @property
+    def tree(self) -> ast.Module:
+        """The syntax tree. Parsing takes most of the time of these tests, so a file is only parsed on demand."""
+        return parsed(ROOT / self.path)
 
 
 @cache
 def _sources_in(folder: str) -> list[Source]:
-    found = []
-    for path in sorted((ROOT / folder).rglob("*.py")):
-        text = path.read_text("utf-8")
-        tree = ast.parse(text)
-        found.append(Source(path.relative_to(ROOT).as_posix(), text, tree, list(ast.walk(tree))))
-    return found
+    return [Source(path.relative_to(ROOT).as_posix(), path.read_text("utf-8")) for path in sorted((ROOT / folder).rglob("*.py"))]
 
 
 def sources(*folders: str) -> Iterator[Source]:
-    """Return every Python file below the folders. Each file is parsed once, which takes most of the time of these tests."""
+    """Return every Python file below the folders."""
     return chain.from_iterable(map(_sources_in, folders))
 
 
@@ -88,7 +87,7 @@ def _says_all(node: ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef) -> bo
 @cache
 def promised_methods() -> frozenset[str]:
     """Return all methods of Protocols and of `Observer` in hraft, whose docstrings apply to the implementations."""
-    classes = [node for source in sources("hraft") for node in source.nodes if isinstance(node, ast.ClassDef)]
+    classes = [node for source in sources("hraft") for node in statements_in(source.tree.body) if isinstance(node, ast.ClassDef)]
     protocols = [node for node in classes if "Protocol" in map(ast.unparse, node.bases) or node.name == "Observer"]
     return frozenset(
         part.name for node in protocols for part in node.body if isinstance(part, ast.FunctionDef | ast.AsyncFunctionDef)
@@ -129,9 +128,12 @@ def test_no_sleep_randomness_or_wall_clock() -> None:
     """A sleep would block the reactor; time and random numbers are passed as arguments, so that tests repeat."""
     wrong = []
     for source in sources("hraft", "tests", "twisted"):
+        if not any(f".{name.partition('.')[2]}(" in source.text for name in BANNED_CALLS):
+            continue
+        nodes = list(ast.walk(source.tree))
         # An argument called `random` is a seeded generator.
-        arguments = {node.arg for node in source.nodes if isinstance(node, ast.arg)}
-        for node in source.nodes:
+        arguments = {node.arg for node in nodes if isinstance(node, ast.arg)}
+        for node in nodes:
             match node:
                 case ast.Call(func=ast.Attribute(value=ast.Name(id=module), attr=function)) if module not in arguments:
                     name = f"{module}.{function}"
