@@ -1,6 +1,5 @@
 """Commands: one JSON line each, any bytes in them, nothing else accepted."""
 
-import json
 from unittest import TestCase
 
 from hypothesis import given
@@ -30,9 +29,7 @@ from hraft.kv.commands import (
     level_of,
 )
 from hraft.kv.users import Rule, User
-
-PAIRS = st.dictionaries(st.binary(), st.binary(), max_size=5).map(lambda pairs: SetMany(tuple(pairs.items())))
-COMMANDS = st.builds(Set, st.binary(), st.binary()) | st.builds(Delete, st.binary()) | PAIRS
+from tests.kv.commands_cases import COMMANDS
 
 NOT_COMMANDS = {
     "nothing": b"",
@@ -130,13 +127,6 @@ class CommandTests(TestCase):
     def test_any_bytes_survive_a_round_trip(self, command: Command) -> None:
         """Keys and values are bytes, so none may be changed by their way through JSON."""
         self.assertEqual(command, decode_command(encode_command(command)))
-
-    @given(COMMANDS)
-    def test_a_command_is_one_line_of_json(self, command: Command) -> None:
-        """The journal splits at newlines, and clients may send any bytes."""
-        line = encode_command(command)
-        self.assertNotIn(b"\n", line)
-        self.assertIsInstance(json.loads(line.decode()), dict)
 
     def test_invalid_commands_raise_one_error_type(self) -> None:
         """The caller handles one error, not those of a JSON library."""

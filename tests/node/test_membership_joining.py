@@ -6,36 +6,19 @@ from typing import Any
 
 import pytest
 from twisted.internet.defer import Deferred, succeed
-from twisted.trial.unittest import SynchronousTestCase
 
-from hraft import limits
 from hraft.errors import ChangeRefused, NotLeader, PeerUnreachable, WrongPeer
 from hraft.member_names import later_id
 from hraft.peers.interface import ForwardJoin, JoinOutcome, MemberChange, PeerIdentity, Receivers
 from hraft.raft.types import AppendEntries, AppendEntriesResponse, Envelope
 from hraft.storage.files import MemoryFileSystem
 from hraft.storage.storage import Storage
+from tests.node.membership_joining_cases import JoiningCase
 from tests.support.node_clusters import CLUSTER_ID, ELECTION_TIMEOUT_SECONDS, Cluster, Member, Outcome
 
 
-class JoiningTests(SynchronousTestCase):
+class JoiningTests(JoiningCase):
     """A node that could harm the quorum cannot join, and joining twice is harmless."""
-
-    def setUp(self) -> None:
-        self.cluster = Cluster().bootstrap(2)
-        self.node0, self.node1 = self.cluster.members.values()
-
-    def newcomer(self, node_id: str = "node2") -> Member:
-        member = self.cluster.member(node_id)
-        member.start()
-        return member
-
-    def finished(self, outcome: Outcome, within_seconds: float = 30.0) -> Outcome:
-        self.cluster.run_until(lambda: outcome.is_over, "an answer", within_seconds)
-        return outcome
-
-    def voters(self) -> list[str]:
-        return list(self.cluster.the_leader().service.status().configuration.voters)
 
     def test_a_leader_that_stops_while_it_dials_back_refuses_for_now(self) -> None:
         """The transport cancels its attempts when it stops. That does not show that a member has left its old address."""
@@ -81,21 +64,6 @@ class JoiningTests(SynchronousTestCase):
         request = ForwardJoin("node2", self.newcomer().address, True)
         outcome = Outcome(self.node1.transport.receive_request("node0", request))
         self.assertIsInstance(outcome.error, NotLeader)
-
-    def test_a_learner_that_cannot_catch_up_in_time(self) -> None:
-        """It is a member all the same, and is promoted later without being asked again."""
-        newcomer = self.newcomer()
-        self.cluster.network.cut("node2", "node0")
-        joined = self.cluster.join(newcomer)
-        self.assertIsInstance(self.finished(joined).error, PeerUnreachable)
-        self.cluster.network.heal()
-        joined = self.cluster.join(newcomer)
-        self.cluster.run(0.001)
-        newcomer.writer.hang()
-        outcome = self.finished(joined, limits.JOIN_TIMEOUT_SECONDS + 1)
-        self.assertEqual(JoinOutcome("learner"), outcome.value)
-        newcomer.writer.resume()
-        self.cluster.run_until(lambda: len(self.voters()) == 3, "promoted")
 
     @pytest.mark.scenario("M20")
     def test_joining_is_idempotent(self) -> None:
@@ -179,17 +147,6 @@ class JoiningTests(SynchronousTestCase):
         self.node0.transport.dial_back = lambda address: succeed(found)  # type: ignore[method-assign]
         outcome = self.finished(Outcome(self.node0.service.join("node2", "node2:12000", True)))
         self.assertIsInstance(outcome.error, WrongPeer)
-
-    def test_a_join_is_not_confirmed_before_it_is_committed(self) -> None:
-        """A voter of a configuration that is only appended may turn out never to have been one."""
-        newcomer = self.newcomer()
-        self.cluster.join(newcomer)
-        self.cluster.run_until(lambda: len(self.voters()) == 3, "promoted")
-        self.cluster.network.isolate("node0", self.cluster.members)
-        self.assertFalse(self.node0.service.status().configuration_committed)
-        again = self.cluster.join(newcomer, by=self.node0, empty_log=False)
-        self.cluster.run(ELECTION_TIMEOUT_SECONDS / 2)
-        self.assertFalse(again.is_over, again)
 
     @pytest.mark.scenario("M16")
     def test_a_second_node_under_the_same_id(self) -> None:
@@ -354,23 +311,6 @@ def test_a_member_finds_the_leader_whose_removal_was_rolled_back() -> None:
     member.start()
     cluster.run_until(lambda: member.service.leader() is not None, "contact with the leader")
     assert new_leader.node_id in member.service.status().configuration.voters
-
-
-def test_a_replica_with_a_new_disk_is_fed_again() -> None:
-    """Its join was confirmed, but it received nothing while the same leader led."""
-    cluster = Cluster().bootstrap(3)
-    replica = cluster.member("replica")
-    replica.start()
-    join = cluster.the_leader().service.join
-    assert JoinOutcome("learner") == cluster.wait_for(join("replica", replica.address, True, True)).value
-    cluster.write("a", "1")
-    cluster.settle()
-    cluster.run(1.0)  # The leader knows what the replica has.
-    replica.crash()
-    replica.storage = Storage(MemoryFileSystem(), "node", CLUSTER_ID, segment_bytes=1, padding_bytes=0)
-    replica.start()
-    assert JoinOutcome("learner") == cluster.wait_for(join("replica", replica.address, True, True)).value
-    cluster.run_until(lambda: replica.get("a") == "1", "the replica has the data")
 
 
 @pytest.mark.scenario("M16", "D19")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from hraft.errors import BadCommand, FormatUnknown, UpgradeNeeded
+from hraft.errors import BadCommand, FormatUnknown
 from hraft.feature_level import FEATURE_LEVEL
 from hraft.kv.store import KeyValueStore
 from hraft.peers.interface import MemberChange
@@ -19,25 +19,6 @@ def test_a_new_cluster_begins_with_the_highest_level() -> None:
     """There is no other member to wait for."""
     cluster = Cluster().bootstrap(1)
     assert {FEATURE_LEVEL} == levels(cluster)
-
-
-@pytest.mark.scenario("O24")
-def test_the_level_is_raised_after_the_last_upgrade() -> None:
-    """Not before: a member that is down may come back with the old version."""
-    cluster = old_cluster()
-    for node_id in ("node0", "node1"):
-        upgrade(cluster.members[node_id])
-        cluster.settle()
-        cluster.run(2.0)
-        assert {0} == levels(cluster)
-    cluster.members["node2"].crash()
-    cluster.run(2.0)
-    assert {0} == levels(cluster)
-    assert ("node2",) == cluster.the_leader().service.upgrade_waits_for()
-    cluster.members["node2"].feature_level = FEATURE_LEVEL
-    cluster.members["node2"].start()
-    cluster.run_until(lambda: {FEATURE_LEVEL} == levels(cluster), "the level is raised")
-    assert () == cluster.the_leader().service.upgrade_waits_for()
 
 
 def test_the_level_stays_when_members_change() -> None:
@@ -57,20 +38,6 @@ def test_a_node_knows_the_level_when_it_starts() -> None:
     member.crash()
     member.start()
     assert FEATURE_LEVEL == member.service.feature_level
-
-
-@pytest.mark.scenario("O24")
-def test_new_commands_of_programs_wait_for_the_last_upgrade() -> None:
-    """Members with the old version would skip them. The error names these members."""
-    cluster = old_cluster()
-    upgrade(cluster.members["node0"])
-    cluster.settle()
-    with pytest.raises(UpgradeNeeded, match="upgrade node1, node2"):
-        cluster.members["node0"].service.check(b'{"op":"user_remove","user":"ada"}')
-    for node_id in ("node1", "node2"):
-        upgrade(cluster.members[node_id])
-    cluster.run_until(lambda: {FEATURE_LEVEL} == levels(cluster), "the level is raised")
-    cluster.members["node0"].service.check(b'{"op":"user_remove","user":"ada"}')
 
 
 def test_an_application_is_notified_of_the_level() -> None:

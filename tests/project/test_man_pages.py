@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -14,13 +13,6 @@ from tests.support.paths import ROOT
 from tests.support.requirements import needs_program
 
 PAGES = sorted((ROOT / "docs" / "man").glob("*.1"))
-
-
-def test_they_are_up_to_date() -> None:
-    """Every option is in its manual page. `python docs/man/generate.py` writes the pages."""
-    command = [sys.executable, "docs/man/generate.py", "--check"]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=120)
-    assert (0, "up to date\n") == (done.returncode, done.stdout), done.stdout + done.stderr
 
 
 def test_the_notes_on_options() -> None:

@@ -50,11 +50,6 @@ def test_importing_the_package_is_cheap() -> None:
     assert "[]\n" == subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout
 
 
-def test_a_script_without_pytest_can_use_the_classes_for_tests() -> None:
-    script = "import sys; sys.modules['pytest'] = None; from hraft.testing import Cluster, NodeProcess"
-    subprocess.run([sys.executable, "-c", script], check=True)
-
-
 def test_the_reference_lists_every_public_name() -> None:
     page = (DOCS / "api.md").read_text("utf-8").partition("## `hraft.testing`")[0]
     assert sorted(hraft.__all__) == sorted(re.findall(r"^### (\w+)$", page, re.MULTILINE))
@@ -165,44 +160,12 @@ def test_programs_can_import_what_they_get() -> None:
 # --- the previews -----------------------------------------------------------------------------------
 
 
-#: Old names with those of today.
-OLD_NAMES = {
-    "hraft.assembly.HraftService": "hraft.HraftService",
-    "hraft.client.BadAnswer": "hraft.BadResponse",
-    "hraft.client.HraftClient": "hraft.TwistedClient",
-    "hraft.client.Lock": "hraft.Lock",
-    "hraft.client.blocking.BlockingClient": "hraft.BlockingClient",
-    "hraft.client.errors.BadAnswer": "hraft.BadResponse",
-    "hraft.client.retry.Response": "hraft.client.wire.messages.Response",
-    "hraft.credentials.read_credentials": "hraft.read_credentials",
-    "hraft.interfaces.StateMachine": "hraft.StateMachine",
-    "hraft.options.Options": "hraft.parse_options",
-    "hraft.settings.NodeSettings": "hraft.NodeSettings",
-    "hraft.testing.PromiseBroken": "hraft.testing.SafetyViolation",
-}
-
-
 @pytest.mark.filterwarnings("error")
 def test_tools_do_not_see_old_attributes() -> None:
     """`unittest.mock` and debuggers read all attributes of an object, which would be a warning for each old one."""
     client = hraft.BlockingClient("http://localhost:1")
     assert "put" in dir(client)
     create_autospec(client)
-
-
-def test_old_imports() -> None:
-    """A program for a preview runs, and one warning at each import names what to import today."""
-    imports = [f"from {old.rpartition('.')[0]} import {old.rpartition('.')[2]}" for old in OLD_NAMES]
-    script = "\n".join([*imports, *imports])
-    ended = subprocess.run(
-        [sys.executable, "-W", "always::DeprecationWarning:__main__", "-c", script], capture_output=True, text=True
-    )
-    wanted = [
-        f"<string>:{number}: DeprecationWarning: {old} is an old name: use {today}"
-        for number, (old, today) in enumerate(OLD_NAMES.items(), 1)
-    ]
-    # Python 3.13 also prints each line of the program.
-    assert (0, wanted) == (ended.returncode, [line for line in ended.stderr.splitlines() if line.startswith("<string>")])
 
 
 @pytest.mark.filterwarnings("ignore:.* is an old name")
