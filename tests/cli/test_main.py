@@ -10,7 +10,6 @@ import signal
 import subprocess
 import sys
 from contextlib import redirect_stderr
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 from unittest import TestCase
@@ -174,16 +173,6 @@ class UnresponsiveNodeTests(TestCase):
             (None, f"hraft: {reason}; trying for 2 s more\n"), self.told(101.0, last_error=reason, waiting_until=103.0)
         )
         self.assertEqual((None, ""), self.told(101.0, is_json=True))
-
-
-class CompletionTests(TestCase):
-    def test_shell_completion(self) -> None:
-        """What the printed script asks for at each press of the key."""
-        asked = {"_HRAFT_COMPLETE": "bash_complete", "COMP_WORDS": "hraft log re", "COMP_CWORD": "2"}
-        root = Path(__file__).resolve().parent.parent.parent
-        environment = {**os.environ, **asked, "PYTHONPATH": str(root)}
-        done = subprocess.run([sys.executable, "-m", "hraft"], capture_output=True, text=True, env=environment, timeout=120)
-        self.assertEqual(["plain,replay"], done.stdout.split())
 
 
 def test_arguments_are_not_expanded_on_windows(tmp_path, monkeypatch):

@@ -1,39 +1,17 @@
 """`hraft study`, and the page that teaches with it."""
 
-import os
 import re
-import subprocess
-import sys
-from contextlib import suppress
 from pkgutil import resolve_name
-from random import Random
 
-import click
 import pytest
-from click.testing import CliRunner
 
-from hraft.cli.main import main
-from hraft.cli.study import _play
-from hraft.study import LESSONS, stories
-from hraft.study.notation import table_of
+from hraft.study import LESSONS
 from hraft.study.rules import RULES
-from hraft.study.stage import STEPS, Stage, WrongStep, steps_in
+from hraft.study.stage import STEPS
+from tests.cli.study_cases import screens, study
 from tests.support.paths import ROOT
-from tests.support.requirements import needs_posix
 
 PAGE = (ROOT / "docs" / "raft.md").read_text("utf-8")
-
-
-def study(*words, typed=None, code=0):
-    result = CliRunner().invoke(main, ["study", *words], input=typed, catch_exceptions=False)
-    assert result.exit_code == code, result.output
-    return result.output
-
-
-def test_each_story_is_listed_and_plays_into_a_pipe():
-    for name in stories():
-        assert re.search(rf"^{name} +\w.*\.$", study(), re.MULTILINE)
-        assert " leader " in study(name)
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
@@ -61,20 +39,6 @@ def test_a_wrong_step_has_its_line(step):
     assert "line 2: " in study("-", typed=f"crash n3\n{step}\n", code=2)
 
 
-@pytest.mark.parametrize("seed", range(8))
-def test_no_steps_break_the_stage_or_raft(seed):
-    chance, stage = Random(seed), Stage()
-    verbs = [*STEPS, *["timeout", "deliver", "settle", "propose", "restart", "pass-time"] * 3]
-    for _ in range(500):
-        verb, words = chance.choice(verbs), chance.choices(["n1", "n2", "n3", "n4", "11"], k=chance.randrange(3))
-        try:
-            stage.play(" ".join([verb, *words]) if verb != "voters" else "help")
-        except WrongStep as error:
-            if error.__cause__:  # A broken invariant.
-                raise
-        assert len(table_of(stage.cluster)) > 3
-
-
 def test_a_voter_that_counts_on_a_crashed_leader_names_the_way_on():
     steps = "timeout n1\nsettle\ncrash n1\ntimeout n2\nsettle\n"
     [way_on] = re.findall(r"`(tick .*)`", study("-", typed=steps))
@@ -100,55 +64,6 @@ def test_quit_ignores_case_like_the_steps():
 
 def test_a_restart_ends_the_stall_of_a_disk():
     assert "n1 leader" in study("-", typed="stall n1\nrestart n1\ntimeout n1\nsettle\n")
-
-
-@needs_posix
-@pytest.mark.parametrize(
-    ("story", "typed", "shown", "absent"),
-    [
-        ("-", b"oops\ntimeout n1\nquit\n", "line 1: .*pre-candidate", "Error"),
-        ("election", b"\nq\n", "> campaign n1", "> deliver"),
-        ("-", b"campaign n1\nquit\n", r"\x1b\[3\dmterm 2", "Error"),
-        ("election", b"crash n1\nq\n", "takes no other steps", "> campaign n1"),
-    ],
-)
-def test_a_terminal_waits_and_goes_on_after_a_wrong_step(monkeypatch, story, typed, shown, absent):
-    keyboard, terminal = os.openpty()
-    monkeypatch.delenv("NO_COLOR", raising=False)
-    printed = b""
-    with subprocess.Popen([sys.executable, "-m", "hraft", "study", story], stdin=terminal, stdout=terminal) as process:
-        os.close(terminal)
-        os.write(keyboard, typed)
-        with suppress(OSError):
-            while data := os.read(keyboard, 4096):
-                printed += data
-    os.close(keyboard)
-    assert process.returncode == 0
-    assert re.search(shown, printed.decode(), re.DOTALL)
-    assert absent not in printed.decode()
-
-
-def screens(monkeypatch, capsys, lines, without=None, is_typed=False):
-    """Return what a terminal of 80 by 24 shows between two prompts."""
-
-    def prompt(lines):
-        for line in lines:
-            click.echo("\f", nl=False)
-            yield line
-
-    monkeypatch.setenv("COLUMNS", "80")
-    monkeypatch.setenv("LINES", "24")
-    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
-    monkeypatch.setattr("builtins.input", lambda text: next(prompt([""])))
-    _play(prompt(lines) if is_typed else lines, without, is_terminal=True, is_typed=is_typed)
-    return [click.unstyle(page).splitlines() for page in capsys.readouterr().out.split("\f")]
-
-
-@pytest.mark.parametrize(("name", "without"), [*((name, None) for name in stories()), *zip(RULES, RULES, strict=True)])
-def test_a_story_fits_80_by_24(monkeypatch, capsys, name, without):
-    pages = screens(monkeypatch, capsys, steps_in(stories()[name]), without)
-    assert max(map(len, pages)) < 24
-    assert max(len(line) for page in pages for line in page) <= 80
 
 
 def test_the_beginning_the_help_and_a_long_log_fit_80_by_24(monkeypatch, capsys):

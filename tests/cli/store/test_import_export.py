@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import signal
 import sys
 from io import StringIO
 
@@ -13,10 +12,11 @@ from hraft.cli.printing import Printing
 from hraft.cli.session import Session
 from hraft.cli.store.key_files.formats import file_in_parts
 from hraft.cli.store.progress import progress
-from hraft.client.errors import Compacted, OutcomeUnknown, Refused, Unavailable
+from hraft.client.errors import Compacted, Refused
 from hraft.operating_system.shell import RECODES_OUTPUT
 from tests.cli.cli_doubles import Terminal, run
 from tests.cli.store.import_doubles import Node, numbered
+from tests.cli.store.import_export_cases import COMPARISONS_COUNT
 
 
 def test_import_batches_writes_and_skips_unchanged_keys() -> None:
@@ -52,32 +52,6 @@ def test_permissions_are_checked_first(monkeypatch) -> None:
     assert "200 keys changed, 0 unchanged\n" == node.imports(numbered(200, "web/n", ""))[1]
 
 
-#: After this many requests, an import knows that more than 128 keys change.
-_COMPARISONS_COUNT = 3
-
-
-@pytest.mark.parametrize(
-    ("number", "error", "code", "message"),
-    [
-        (1, Unavailable("down"), 3, "hraft: down"),
-        (1, OutcomeUnknown("lost"), 4, "0 of 200 keys were written, and 64 more may have been; repeat"),
-        (3, Unavailable("down"), 4, "128 of 200 keys were written; repeat the command to write the rest. The next request"),
-        (3, Refused("full", "quota_exceeded"), 4, "128 of 200 keys were written; repeat"),
-        (4, SystemExit(128 + signal.SIGTERM), 143, "192 of 200 keys were written, and 8 more may have been"),
-        (2, KeyboardInterrupt(), 130, "64 of 200 keys were written"),
-    ],
-)
-def test_an_import_that_is_cut_off(number, error, code, message) -> None:
-    """The exit code says that nothing was done only if that is true. Repeating the command completes it."""
-    node = Node("writer")
-    node.before = {3 + _COMPARISONS_COUNT + number: error}  # Two requests read the sizes of the values, and one finds tables.
-    result, _ = node.imports(numbered(200))
-    assert (code, 64 * (number - 1)) == (result.exit_code, node.count("p/"))
-    assert message in result.stderr
-    node.before = {}
-    assert 64 * (number - 1) == json.loads(node.imports(numbered(200), is_json=True)[1])["unchanged"]
-
-
 @pytest.mark.parametrize("changed", [(0, 199), range(72, 200)], ids=["first and last", "128"])
 def test_changes_that_fit_into_a_transaction_are_one_revision(changed) -> None:
     node = Node("writer")
@@ -99,7 +73,7 @@ def test_more_changes_get_a_warning_that_programs_can_see_a_part(pairs) -> None:
 def test_a_large_import_compares_only_its_first_keys_twice() -> None:
     node = Node("writer")
     node.imports(numbered(640))
-    assert 6 + _COMPARISONS_COUNT + 10 == len(node.requests)  # Five read the sizes of the values, and one finds tables.
+    assert 6 + COMPARISONS_COUNT + 10 == len(node.requests)  # Five read the sizes of the values, and one finds tables.
 
 
 def test_dry_run() -> None:

@@ -3,30 +3,14 @@
 from __future__ import annotations
 
 import json
-import os
-import shutil
-import subprocess
 from pathlib import Path
 
 import pytest
-from dotenv import dotenv_values
-from hypothesis import given
-from hypothesis import strategies as st
 
-from hraft.cli.store.key_files.formats import file_in_parts, read_keys
+from hraft.cli.store.key_files.formats import file_in_parts
+from tests.cli.store.key_files_cases import read, sourced, write
 from tests.releases import FOLDER
-from tests.support.requirements import needs_posix, require
-
-
-def read(data, name, kind=None, warnings=None):
-    """Return the keys of a file as text. Unless there is a list for them, warnings are failures."""
-    found = read_keys(data, name, kind, pytest.fail if warnings is None else warnings.append)
-    return {key.decode(): value for key, value in found.items()}
-
-
-def write(pairs, kind):
-    return b"".join(file_in_parts({key.encode(): value for key, value in pairs.items()}, kind, pytest.fail))
-
+from tests.support.requirements import needs_posix
 
 EXPECTED = {"a/colour": b"blue", "a/greeting": 'Hello, "Zoë"'.encode(), "a/port": b"8080", "a/ratio": b"1.50"}
 FILES = {
@@ -141,15 +125,6 @@ def test_exports_of_consul_and_etcd() -> None:
         assert part in warning
 
 
-def sourced(shell, path, names):
-    """Return the variables that a shell gets from a file."""
-    require(shell, shutil.which(shell), f"on Debian: apt-get install {shell}")
-    script = f'. ./{path.name}; printf "%s\\0" ' + " ".join(f'"${name}"' for name in names)
-    done = subprocess.run([shell, "-ec", script], cwd=path.parent, env={"PATH": os.environ["PATH"]}, capture_output=True)
-    assert (0, b"", [path]) == (done.returncode, done.stderr, list(path.parent.iterdir()))
-    return dict(zip(names, done.stdout.split(b"\0")[:-1], strict=True))
-
-
 def test_the_default_of_an_empty_variable_gets_a_warning() -> None:
     warnings = []
     assert b"x" == read(b"A=\nB=${A:-x}\nC=${N:-y}${B:-z}${A:-}", ".env", warnings=warnings)["B"]
@@ -182,27 +157,6 @@ def test_what_shells_read_differently_is_reported() -> None:
     assert {"P": b"C:\temp\new", "Q": b"se$cret", "R": b"$(id)"} == found
     assert ["line 1", "line 3", "line 4"] == [warning.partition(":")[0] for warning in warnings]
     assert ("has \\n and \\t" in warnings[0], "cret" in warnings[1]) == (True, False)
-
-
-@pytest.mark.parametrize("reader", ["bash", "dash", "python-dotenv"])
-@needs_posix
-def test_exported_variables_in_other_programs(reader, tmp_path: Path) -> None:
-    """Each combination of three special characters arrives unchanged or is refused, and nothing is executed."""
-    parts = [*"'\"\\$`{}\n #~=:!*a", ""]
-    values = ["it's", "#!/bin/sh\n>ran\n", "C:\\temp", "\\\\host\\a", "^\\d+$", '{"a":"\\n"}', "$(>x)", "`>x`", "\x01ā\u2028"]
-    for value in sorted({a + b + c for a in parts for b in parts for c in parts} | {"${HOME}", "'$(>x)"}):
-        try:
-            write({"A": value.encode()}, "env")
-            values.append(value)
-        except ValueError as error:
-            assert "the value of 'A' has" in str(error) and {"$", "`", "\\"} & set(value)
-    pairs = {f"V{number}": value.encode() for number, value in enumerate(values)}
-    path = tmp_path / "x.env"
-    path.write_bytes(write(pairs, "env"))
-    if reader == "python-dotenv":
-        assert pairs == {name: value.encode() for name, value in dotenv_values(path).items()}
-    else:
-        assert pairs == sourced(reader, path, list(pairs))
 
 
 def test_values_have_quotes_only_if_they_need_them() -> None:
@@ -248,21 +202,6 @@ def test_files_that_a_release_has_exported(release, kind) -> None:
     """The three files are the output of `hraft export` of that release for the same keys."""
     expected = {key: value.encode() for key, value in json.loads((FOLDER / release / "export.json").read_bytes()).items()}
     assert expected == read((FOLDER / release / f"export.{kind}").read_bytes(), f"export.{kind}", warnings=[])
-
-
-TEXTS = st.text(st.characters(exclude_categories=("Cs",)), max_size=5) | st.text("'\"\\\t\n =-$,;#01.ae", max_size=5)
-
-
-@given(st.dictionaries(TEXTS.filter(bool) | st.just("A"), TEXTS.map(str.encode) | st.binary(max_size=3), max_size=3))
-def test_what_is_exported_can_be_imported(pairs: dict[str, bytes]) -> None:
-    """It comes back unchanged, or the export says which key needs another format. JSON can have all of them."""
-    for kind in ("json", "env", "csv"):
-        try:
-            data = write(pairs, kind)
-        except ValueError as error:
-            assert kind != "json" and "use --format json" in str(error)
-        else:
-            assert pairs == read(data, "x", kind), data
 
 
 def test_names_that_do_not_fit_into_a_key_are_in_the_json_of_their_table():

@@ -11,19 +11,12 @@ from twisted.internet.defer import Deferred
 from hraft import limits
 from hraft.client.drivers.interface import NoThread
 from hraft.client.errors import InvalidSettings, LoginNeeded, Unavailable
-from hraft.client.mirrors import change_queue
 from hraft.client.mirrors.follower import MIRROR_REFUSED_SECONDS
-from hraft.client.mirrors.mirror import Mirror
 from hraft.client.results import Change
 from hraft.kv.commands import Delete, DeleteRange, Set, SetMany, Transaction
 from hraft.limits import StoreLimits
-from tests.client.client_cases import ClientTestCase
+from tests.client.mirrors.mirror_cases import MirrorCase, texts
 from tests.support.fake_cluster import FakeCluster
-
-
-def texts(mirror: Mirror) -> dict[str, str]:
-    """Return the content as text."""
-    return {name: pair.text for name, pair in mirror.items()}
 
 
 @dataclass
@@ -32,14 +25,8 @@ class Settings:
     dark: bool = False
 
 
-class MirrorTests(ClientTestCase):
+class MirrorTests(MirrorCase):
     """A mirror of a cluster whose nodes crash and restart."""
-
-    def begun(self, prefix: str = "flags/", **options: Any) -> Mirror:
-        mirror = self.client.mirror(prefix, **options)
-        self.done(mirror.__aenter__())
-        self.addCleanup(mirror.close)
-        return mirror
 
     def test_complete_and_current(self) -> None:
         """It has the keys with the prefix when the block begins, and each later change. Afterwards, it keeps its content."""
@@ -99,27 +86,6 @@ class MirrorTests(ClientTestCase):
             self.assertEqual(0, len(mirror))
             self.assertEqual(4, len(list(view)))
             self.cluster.apply(SetMany(tuple((b"flags/%d" % number, b"") for number in range(5))))
-
-    def test_an_outage(self) -> None:
-        """While no node responds, the content stays and its age grows. Then the mirror continues, with one warning in the log."""
-        self.cluster.apply(Set(b"flags/a", b"1"))
-        mirror = self.begun()
-        self.cluster.streams[0].send({"type": "progress", "revision": 1})
-        self.assertLess(mirror.age_seconds, 1)
-        with self.assertLogs("hraft", "WARNING") as caught:
-            for number in range(3):
-                self.cluster.kill(number)
-            self.cluster.advance(50)
-        self.assertEqual(1, len(caught.output))
-        self.assertIn("no node serves requests: http://node0:11000: ", caught.output[0])
-        self.cluster.advance(3600)
-        self.assertEqual({"a": "1"}, texts(mirror))
-        self.assertAlmostEqual(3650, mirror.age_seconds, delta=1)
-        self.cluster.apply(Set(b"flags/a", b"2"))
-        self.cluster.down.clear()
-        self.cluster.advance(5, step=0.05)
-        self.assertEqual({"a": "2"}, texts(mirror))
-        self.assertLess(mirror.age_seconds, 6)
 
     def test_a_compacted_history(self) -> None:
         """All keys are read again. `on_change` gets what has changed, and nothing else."""
@@ -196,25 +162,6 @@ class MirrorTests(ClientTestCase):
             self.cluster.apply(Set(b"flags/a", b"1"))
         self.cluster.advance(MIRROR_REFUSED_SECONDS)
         self.assertEqual(1, len(seen))
-
-    def test_a_callback_that_hangs(self) -> None:
-        """The mirror goes on, and the waiting changes become one before they use up the memory."""
-        self.patch(change_queue, "WAITING_BYTES", 10_000)
-        changes: list[Change] = []
-        release: Deferred[None] = Deferred()
-        mirror = self.begun(on_change=lambda change: changes.append(change) or (release if len(changes) == 1 else None))
-        for number in range(1000):
-            self.cluster.apply(Set(b"flags/a", b"%d" % number))
-            self.cluster.apply(Set(b"flags/brief%d" % number, b""))
-            self.cluster.apply(Delete(b"flags/brief%d" % number))
-        self.assertEqual({"a": "999"}, texts(mirror))
-        release.callback(None)
-        self.assertLess(len(changes), 25)
-        replayed = {}
-        for event in (event for change in changes for event in change.events):
-            self.assertEqual(replayed.pop(event.key, None), event.previous)
-            replayed.update({event.key: event.record} if event.record else {})
-        self.assertEqual(list(mirror.values()), list(replayed.values()))
 
     def test_sync(self) -> None:
         """It returns with every acknowledged write, however slow the watch is. Each change is reported once."""

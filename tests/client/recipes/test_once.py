@@ -2,30 +2,16 @@
 
 from __future__ import annotations
 
-from twisted.internet.defer import CancelledError, Deferred
-from twisted.internet.task import deferLater
+from twisted.internet.defer import CancelledError
 
 from hraft import BlockingClient, Compare, Put
 from hraft.client.errors import LockLost, LockTimeout, Refused, Unavailable
 from hraft.client.routing.scope import CLOSED
 from hraft.kv.commands import Delete, RevokeLease
-from tests.client.client_cases import ClientTestCase
-from tests.support.fake_cluster import Response
+from tests.client.recipes.once_cases import OnceCase
 
 
-class OnceTests(ClientTestCase):
-    def setUp(self):
-        super().setUp()
-        #: The period of each run that has begun, and the Deferred that ends it.
-        self.runs = []
-
-    async def job(self, period, client=None, is_slow=True, **options):
-        async with (client or self.new_client()).once("mail", period, **options) as is_mine:
-            if is_mine and is_slow:
-                self.runs.append((period, Deferred()))
-                await self.runs[-1][1]
-        return is_mine
-
+class OnceTests(OnceCase):
     def ran(self, *periods):
         return [self.done(self.job(period, is_slow=False)) for period in periods]
 
@@ -43,19 +29,6 @@ class OnceTests(ClientTestCase):
             ["skipped the period '01012027' of 'mail', because '31122026' is done already"],
             [record.getMessage() for record in caught.records],
         )
-
-    def test_the_others_wait_until_the_period_is_done(self):
-        """One key remains."""
-        first, *others = (self.begin(self.job("2027-03")) for _ in range(20))
-        self.cluster.advance(100)
-        self.assertNoResult(others[0])
-        # Otherwise the fake cluster would run all clients within each other.
-        self.cluster.faults.extend([lambda received: deferLater(self.cluster.clock, 0, self.cluster.answer, received)] * 200)
-        self.runs[0][1].callback(None)
-        self.cluster.advance(0)
-        self.assertEqual([True] + [False] * 19, [self.successResultOf(each) for each in (first, *others)])
-        self.assertEqual([(b"mail/once", b"2027-03")], [(key, record.value) for key, record in self.cluster.store.range()])
-        self.assertEqual((0, []), (self.cluster.store.leases_count, self.cluster.clock.getDelayedCalls()))
 
     def test_the_next_client_takes_over_after_a_failure(self):
         """Neither an exception nor a cancellation marks the period as done."""
@@ -112,22 +85,6 @@ class OnceTests(ClientTestCase):
         self.assertIn("may run again", str(self.failureResultOf(paused, LockLost).value))
         self.assertEqual((True, [False]), (self.successResultOf(later), self.ran("2")))
 
-    def refuse_marks(self):
-        """Let the store be full, and return a function that makes room."""
-        answer, full = self.cluster.answer, Response(507, {"code": "quota_exceeded", "detail": "full", "outcome": "not done"})
-        self.cluster.answer = lambda received: full if received.path == "/v1/txn" else answer(received)
-        return lambda: delattr(self.cluster, "answer")
-
-    def test_the_mark_is_repeated_while_the_lock_is_held(self):
-        first, second = (self.begin(self.job("1")) for _ in range(2))
-        make_room = self.refuse_marks()
-        self.runs[0][1].callback(None)
-        self.cluster.advance(100)
-        self.assertNoResult(first)
-        make_room()
-        self.cluster.advance(2)
-        self.assertEqual([True, False], [self.successResultOf(each) for each in (first, second)])
-
     def test_the_mark_outlasts_an_outage(self):
         first = self.begin(self.job("1", ttl_seconds=30))
         self.cluster.down.update(self.cluster.nodes)
@@ -137,13 +94,6 @@ class OnceTests(ClientTestCase):
         self.cluster.advance(2)
         self.assertTrue(self.successResultOf(first))
         self.assertEqual([False], self.ran("1"))
-
-    def test_a_mark_that_fails_for_good_says_that_the_job_has_run(self):
-        first = self.begin(self.job("1"))
-        self.cluster.down.update(self.cluster.nodes)
-        self.runs[0][1].callback(None)
-        self.cluster.advance(30)
-        self.assertIn("the job has run", str(self.failureResultOf(first, LockLost).value))
 
     def test_a_waiting_client_that_has_lost_its_place(self):
         """It joins again, since it may have to take over."""

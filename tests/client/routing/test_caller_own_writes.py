@@ -9,142 +9,33 @@ from twisted.internet.defer import Deferred
 
 from hraft.client.errors import LockLost, LoginNeeded, OutcomeUnknown, Refused, Unavailable
 from hraft.client.routing.scope import CLIENT_REFUSED_SECONDS
-from hraft.client.transactions import Compare, Delete, Get, Increment, Put, Txn
+from hraft.client.transactions import Compare, Get, Put
 from hraft.kv.commands import RaiseRevision, Set
 from hraft.limits import CLIENT_DEADLINE_SECONDS
 from tests.client.client_cases import client_on
-from tests.support.client_calls import outcome_of
-from tests.support.fake_cluster import FakeCluster, Response
+from tests.client.routing.caller_own_writes_cases import (
+    CALLS,
+    OLD,
+    RECOVERED,
+    RESTORED,
+    REVISIONS,
+    SOON_SECONDS,
+    UNRELATED,
+    assert_split_brain,
+    network,
+    writer,
+)
+from tests.support.fake_cluster import Response
 
-#: The names of related clusters have the same first half.
-OLD, RECOVERED, RESTORED = ("a" * 16 + letter * 16 for letter in "abc")
-UNRELATED = "d" * 32
-REVISIONS = {OLD: 10, RECOVERED: 1_000_000, RESTORED: 2_000_000, UNRELATED: 10}
-#: A call gives up a little later than CLIENT_REFUSED_SECONDS, because it pauses between its rounds.
-SOON_SECONDS = 2 * CLIENT_REFUSED_SECONDS
-
-
-class Network(FakeCluster):
-    """Three addresses, and several clusters with stores of their own. In each store, the key `name` has the cluster's name."""
-
-    def __init__(self):
-        super().__init__()
-        self.backends = {name: self._backend(name) for name in REVISIONS}
-        #: For some addresses, a function that can replace the response to a request that names the right cluster.
-        self.overrides = {}
-
-    def _backend(self, name):
-        backend = FakeCluster()
-        backend.clock, backend.index = self.clock, REVISIONS[name]
-        backend.clusters = dict.fromkeys(self.nodes, name)
-        backend.apply(RaiseRevision(REVISIONS[name]))
-        backend.apply(Set(b"name", name.encode()))
-        return backend
-
-    def place(self, *names):
-        """Run a node of each of these clusters at the three addresses. None means that the address refuses connections."""
-        before = self.clusters
-        self.clusters = {url: name for url, name in zip(self.nodes, names, strict=True) if name}
-        self.down = set(self.nodes) - set(self.clusters)
-        for name, backend in self.backends.items():
-            backend.leader = names.index(name) if name in names else 0
-            for stream in list(backend.streams):
-                if before.get(stream.node) != self.clusters.get(stream.node):
-                    stream.end_now()
-
-    def answer(self, received):
-        name = self.clusters[received.node]
-        is_for_this_cluster = received.headers.get("x-hraft-cluster", name) == name
-        override = self.overrides.get(received.node)
-        if override is not None and is_for_this_cluster and (response := override(received)):
-            return response
-        return self.backends[name].answer(received)
-
-    def override(self, number, status, code, revision=None, only_if=lambda received: True):
-        """Let a node respond with an error."""
-        url = self.nodes[number]
-
-        def respond(received):
-            headers = {"X-Hraft-Cluster": self.clusters[url], "Retry-After": "1"}
-            if revision is not None:
-                headers["X-Hraft-Revision"] = str(revision)
-            problem = {"code": code, "detail": code, "outcome": "not done"}
-            return Response(status, problem, headers) if only_if(received) else None
-
-        self.overrides[url] = respond
-
-    def run(self, call, seconds=SOON_SECONDS):
-        """Return the result or the error of a call, or None if it is still in progress."""
-        return outcome_of(self, call, seconds)
-
-    def name_for(self, client):
-        """Return the name of the cluster that serves a read of the client, or the error."""
-        found = self.run(client.get("name"))
-        return getattr(found, "text", found)
-
-    @property
-    def old_entries_count(self):
-        return self.backends[OLD].index
-
-
-@pytest.fixture
-def network():
-    network = Network()
-    network.place(RECOVERED, None, None)
-    return network
-
-
-def writer(network, endpoints=None, **options):
-    """Return a client that has written to the cluster that runs now."""
-    client = client_on(network, endpoints, **options)
-    assert 1 == network.run(client.increment("counter"))
-    return client
-
-
-def assert_split_brain(error):
-    assert isinstance(error, Refused), error
-    assert "split_brain" == error.code
+#: The fixtures that pytest must find in this module.
+__all__ = ["network"]
 
 
 def warnings_in(caplog):
     return [record.getMessage() for record in caplog.records if record.levelno == logging.WARNING]
 
 
-async def run_job(client):
-    async with client.once("billing", "2027-01") as is_mine:
-        return is_mine
-
-
-CALLS = {
-    "get": lambda client: client.get("name"),
-    "stale get": lambda client: client.get("name", level="stale"),
-    "missing key": lambda client: client.get("missing"),
-    "get_many": lambda client: client.get_many(""),
-    "put": lambda client: client.put("a", "1"),
-    "unusual key": lambda client: client.put("a//b", "1"),
-    "increment": lambda client: client.increment("counter"),
-    "reading transaction": lambda client: client.txn([], [Get("name")]),
-    "lease": lambda client: client.lease(),
-    "renew": lambda client: client.renew(1),
-    "watch": lambda client: client.watch("name").__aenter__(),
-    "acquire": lambda client: client.lock("nightly").acquire(),
-    "campaign": lambda client: client.elect("leader").campaign("me"),
-    "once": run_job,
-    "member": lambda client: client.remove_member("node1"),
-}
-
-
 # --- the older cluster is refused -------------------------------------------------------------------
-
-
-@pytest.mark.parametrize("idempotent", [True, False])
-@pytest.mark.parametrize("name", CALLS)
-def test_a_call_fails_soon_and_does_nothing_in_the_older_cluster(network, name, idempotent):
-    client, entries_count = writer(network, idempotent=idempotent), network.old_entries_count
-    network.place(None, OLD, OLD)
-    for _ in range(2):
-        assert_split_brain(network.run(CALLS[name](client)))
-    assert entries_count == network.old_entries_count
 
 
 def test_the_error_names_both_clusters_and_the_way_out(network):
@@ -157,45 +48,12 @@ def test_the_error_names_both_clusters_and_the_way_out(network):
     ) == str(network.run(client.get("name")))
 
 
-def test_the_older_cluster_is_refused_at_the_address_of_the_own_one(network):
-    client = writer(network, network.nodes[0])
-    network.place(OLD, OLD, OLD)
-    assert_split_brain(network.name_for(client))
-
-
-def test_calls_in_a_batch_are_refused(network):
-    client, entries_count = writer(network), network.old_entries_count
-    client._caller.batches.alone_count = 0
-    network.place(None, OLD, OLD)
-    errors = []
-    for name in ("get", "get", "put", "put"):
-        Deferred.fromCoroutine(CALLS[name](client)).addBoth(errors.append)
-    network.advance(SOON_SECONDS, 0.05)
-    assert any(each.path == "/v1/batch" for each in network.received)
-    assert ["split_brain"] * 4 == [failure.value.code for failure in errors]
-    assert entries_count == network.old_entries_count
-
-
 def test_a_call_fails_at_its_deadline_if_the_own_node_is_unresponsive(network):
     client = writer(network)
     network.place(RECOVERED, OLD, OLD)
     network.leader = None
     network.stopped.add(network.nodes[0])
     assert_split_brain(network.run(client.get("name"), CLIENT_DEADLINE_SECONDS + 0.1))
-
-
-def test_a_write_that_may_have_reached_the_own_cluster_has_an_unknown_outcome(network):
-    client = writer(network)
-
-    def crash(received):
-        lost = network.lose_answer(received)
-        network.place(None, OLD, OLD)
-        return lost
-
-    network.faults.append(crash)
-    error = network.run(client.put("a", "1"), CLIENT_DEADLINE_SECONDS)
-    assert isinstance(error, OutcomeUnknown)
-    assert "restart the program" in str(error)
 
 
 def test_a_lost_revision_check_leaves_no_write_in_doubt(network):
@@ -259,23 +117,6 @@ def test_an_acknowledgement_that_arrives_late_does_not_replace_a_later_one(netwo
 # --- which calls bind the client --------------------------------------------------------------------
 
 
-async def lock_once(client):
-    async with client.lock("nightly"):
-        pass
-
-
-BINDING = {
-    "put": CALLS["put"],
-    "increment": CALLS["increment"],
-    "delete": lambda client: client.delete("name"),
-    "delete_prefix": lambda client: client.delete_prefix("n"),
-    "put in a transaction": lambda client: client.txn([], [Put("a", "1")]),
-    "increment in a transaction": lambda client: client.txn([], [Increment("a")]),
-    "delete in a nested transaction": lambda client: client.txn([], [Txn([], [Delete("name")])]),
-    "otherwise": lambda client: client.txn([Compare("name").version == 0], [], [Put("a", "1")]),
-    "lock": lock_once,
-    "once": run_job,
-}
 NOT_BINDING = {
     "get": CALLS["get"],
     "reading transaction": CALLS["reading transaction"],
@@ -286,14 +127,6 @@ NOT_BINDING = {
     "delete of an empty range": lambda client: client.delete_prefix("missing"),
     "lease without keys": CALLS["lease"],
 }
-
-
-@pytest.mark.parametrize("name", BINDING)
-def test_a_change_of_keys_binds_the_client(network, name):
-    client = client_on(network)
-    network.run(BINDING[name](client))
-    network.place(None, OLD, OLD)
-    assert_split_brain(network.name_for(client))
 
 
 @pytest.mark.parametrize("name", NOT_BINDING)
@@ -466,16 +299,6 @@ def test_a_held_lock_is_lost_when_its_lease_runs_out(network):
     network.advance(10)
     assert [True] == lost
     assert isinstance(network.run(lock.put("a", "1")), LockLost)
-
-
-def test_a_job_that_waits_for_its_lock_fails(network):
-    network.run(client_on(network).lock("billing/once").acquire(), 0.1)
-    errors = []
-    Deferred.fromCoroutine(run_job(client_on(network))).addBoth(errors.append)
-    network.advance(1)
-    network.place(None, OLD, OLD)
-    network.advance(2 * CLIENT_DEADLINE_SECONDS)
-    assert_split_brain(errors[0].value)
 
 
 def test_the_mirror_of_a_writer_keeps_its_content_and_logs_the_reason(network, caplog):

@@ -1,61 +1,14 @@
 """What the client remembers only orders the ways. It never removes one."""
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 from twisted.internet.task import Clock
 
 from hraft.client.routing.endpoints import EndpointList, Round, Way
-
-A, B, C, HIDDEN = (f"http://{name}:1" for name in ("a", "b", "c", "hidden"))
-CLUSTER = "a" * 32
-#: What a node can do with an attempt.
-FAILURES = ("refuses", "is silent", "fails")
-REACTIONS = st.sampled_from([*FAILURES, A, B, C, HIDDEN, None, "[", "serves"])
-PAUSES = st.sampled_from([0, 40, 4000])
-
-
-def play(ways, reactions):
-    """Return the ways of a round with the reaction to each. When the reactions are used up, all nodes fail."""
-    played, reactions = [], iter(reactions)
-    while (way := ways.next()) is not None:
-        reaction = next(reactions, "fails")
-        played.append((way, reaction))
-        if reaction == "serves":
-            ways.served()
-            break
-        if reaction in FAILURES:
-            ways.failed(is_unreachable=reaction == "refuses", is_silent=reaction == "is silent")
-        else:
-            ways.redirected(reaction)
-        assert len(played) < 10
-    return played
+from tests.client.routing.endpoints_cases import HIDDEN, A, B, C, play
 
 
 def write(endpoints, *reactions):
     return [way for way, _ in play(Round(endpoints, True, True), reactions)]
-
-
-@given(
-    st.lists(st.sampled_from([A, B, C]), min_size=1, unique=True),
-    st.lists(st.tuples(st.booleans(), st.lists(REACTIONS, max_size=5), PAUSES, st.booleans()), max_size=8),
-)
-def test_after_any_history_each_endpoint_may_forward(listed, history):
-    clock = Clock()
-    endpoints = EndpointList(listed, clock.seconds)
-    endpoints.is_in_cluster(listed[0], CLUSTER)
-    endpoints.members_reported([A, B, C], listed[0])
-    for is_write, reactions, pause_seconds, are_members_checked in history:
-        for url in endpoints.members if are_members_checked else ():
-            endpoints.member_checked(url, CLUSTER)
-        checked = set(endpoints.in_order())
-        played = play(Round(endpoints, is_write, is_write), reactions)
-        clock.advance(pause_seconds)
-        if played[-1][1] != "serves":
-            # A node that has not used its permission to redirect has had the chance to serve.
-            unhindered = {way.url for way, reaction in played if not way.may_redirect or reaction in FAILURES}
-            assert set(listed) <= checked <= unhindered
-        assert sum(way.may_redirect for way, _ in played) <= 2
 
 
 def test_a_redirect_is_followed_and_remembered():
