@@ -23,6 +23,7 @@ from hraft.client.drivers.blocking import run
 from hraft.client.drivers.interface import OWN_CONNECTION, NotSent, ResponseLost
 from hraft.client.results import Event
 from tests.support import certificates
+from tests.support.interruptions import TimeLimit, traced
 from tests.support.processes import PATIENCE_SECONDS, wait_until
 from tests.support.requirements import needs_posix
 
@@ -314,7 +315,13 @@ def _keep_after_a_check(manager):
         stack.pop_all()
 
 
-@pytest.mark.parametrize("enter", [_enter_in_a_function, _keep_after_a_check, methodcaller("__enter__")])
+def _enter_after_a_lookup(manager):
+    leave = manager.__exit__
+    manager.__enter__()
+    del leave
+
+
+@pytest.mark.parametrize("enter", [_enter_in_a_function, _keep_after_a_check, _enter_after_a_lookup, methodcaller("__enter__")])
 def test_a_block_that_was_never_left_goes_on_without_a_reference(hraft_node, may_block, enter):
     """Python promises that a collected ExitStack calls nothing."""
     with BlockingClient() as client:
@@ -329,13 +336,29 @@ def test_a_block_that_was_never_left_goes_on_without_a_reference(hraft_node, may
         assert client.lock("lock").holder()
 
 
+def test_a_mirror_follows_its_keys_after_its_exit_stack_was_dropped(hraft_node, may_block):
+    with BlockingClient() as client:
+        mirror = client.mirror("dropped/")
+        _keep_after_a_check(mirror)
+        client.put("dropped/a", "1")
+        mirror.sync()
+        assert "1" == mirror["a"].text
+
+
 def test_a_with_statement_that_never_calls_its_exit_releases_the_lock_and_logs_that(hraft_node, may_block, caplog):
-    """These are the steps of the statement if a signal handler raises an exception just before `__exit__`."""
+    """A signal handler can raise an exception before the first line of `__exit__`."""
+
+    def interrupt_exit(frame):
+        if frame.f_code.co_name == "__exit__":
+            raise TimeLimit
+
+    def program():
+        with lock:
+            pass
+
     with BlockingClient() as client:
         lock = client.lock("interrupted", ttl_seconds=3600)
-        leave = lock.__exit__
-        lock.__enter__()
-        del leave
+        assert isinstance(traced(program, interrupt_exit), TimeLimit)
         wait_until(lambda: not lock.holder(), "the lock is released")
     assert "releasing the lock with the key b'interrupted/" in caplog.text
 
