@@ -112,15 +112,40 @@ def _declared_fields(model: Any) -> Iterable[Field]:
             model.model_rebuild()  # It names a class that is defined after it.
         computed = computed_names(model)
         return (_pydantic_field(model, name, info) for name, info in _infos(model).items() if name not in computed)
-    annotations = get_type_hints(model, include_extras=True)
     if not dataclasses.is_dataclass(model):
+        annotations = get_type_hints(model, include_extras=True)  # Each annotation of a TypedDict is a field.
         return (Field((name,), annotation, False, name) for name, annotation in annotations.items())
     none = dataclasses.MISSING
     return (
-        _field(each, each.name, annotations[each.name], each.default is each.default_factory is none, none)
+        _field(each, each.name, _annotation_of(model, each.name), each.default is each.default_factory is none, none)
         for each in dataclasses.fields(model)
         if each.init
     )
+
+
+def _own_annotations(kind: type) -> Mapping[str, Any]:
+    """Return the annotations in the body of a class. They may use names that exist only for type checkers."""
+    if sys.version_info >= (3, 14):
+        import annotationlib
+
+        return annotationlib.get_annotations(kind, format=annotationlib.Format.FORWARDREF)
+    return inspect.get_annotations(kind)
+
+
+def _annotation_of(kind: Any, attribute: str) -> Any:
+    """Return what `get_type_hints` returns for one attribute of a class.
+
+    `get_type_hints` itself fails if any other annotation of the class or its bases uses a name that is not defined.
+    """
+    owner = next(base for base in kind.__mro__ if attribute in _own_annotations(base))
+    namespace = {
+        "__annotations__": {attribute: _own_annotations(owner)[attribute]},
+        "__type_params__": getattr(owner, "__type_params__", ()),
+    }
+    stand_in = type(owner.__name__, (), namespace)
+    module_names = getattr(sys.modules.get(owner.__module__), "__dict__", {})
+    # As in `get_type_hints`, a name of the module takes precedence over a name of the class, which may be a field's default.
+    return get_type_hints(stand_in, globalns=dict(vars(owner)), localns=module_names, include_extras=True)[attribute]
 
 
 def _infos(model: Any) -> Mapping[str, Any]:
@@ -131,7 +156,7 @@ def _type_arguments(model: Any, attribute: str) -> dict[Any, Any]:
     """Return what the type variables stand for in the class that declares an attribute."""
     kind = class_of(model)
     own = dict(zip(getattr(kind, "__parameters__", ()), get_args(model), strict=False))
-    if attribute not in inspect.get_annotations(kind):
+    if attribute not in _own_annotations(kind):
         for base in filter(is_model, vars(kind).get("__orig_bases__", kind.__bases__)):
             if inherited := _type_arguments(base, attribute):
                 return {variable: _resolved(argument, own) for variable, argument in inherited.items()}
