@@ -32,4 +32,5 @@ def test_each_public_call_has_a_row():
         and (kind is Client or inspect.iscoroutinefunction(found))
     }
     assert len(calls) > 40
-    assert set() == calls - {name.split()[0] for name in ROWS}
+    missing = calls - {name.split()[0] for name in ROWS}
+    assert set() == missing, "add a row for each of these calls to ROWS in tests/support/call_costs.py"
