@@ -30,7 +30,11 @@ _LOOK_SECONDS = 0.001
 #: No thread has this identifier.
 _NO_THREAD = 0
 #: For the log, and what it imports when it first formats a traceback.
-_MODULES = ("logging", "ast", "tokenize", "unicodedata", *(("_suggestions",) if sys.version_info >= (3, 13) else ()))
+_MODULES = ["logging", "ast", "tokenize", "unicodedata"]
+if sys.version_info >= (3, 13):
+    _MODULES.append("_suggestions")
+if sys.version_info >= (3, 15):
+    _MODULES.append("_colorize")
 
 #: The thread of each piece of work, when it began, and how long a fork waits for it.
 _work: dict[object, tuple[int, float, float]] = {}
