@@ -70,6 +70,8 @@ class Probes:
         self._latest: dict[str, _Probe] = {}
         #: When each address has last responded to an attempt.
         self.heard_at: dict[str, float] = {}
+        #: When each address has last responded over a connection that later requests can use. A watch has its own connection.
+        self.connection_kept_at: dict[str, float] = {}
         self._checked_at: dict[str, float] = {}
         self.overloaded_until = -inf
         #: For each watch: its node, and what to call with the time since when that node is silent.
@@ -246,6 +248,8 @@ class Wait:
     def responded(self) -> float:
         """Return how long the response has taken. If even a probe is still waiting, the nodes are overloaded."""
         now = self._probes.heard_at[self._url] = self._probes.scope.driver.seconds()
+        if not self._request.is_streamed:
+            self._probes.connection_kept_at[self._url] = now
         for probe in self._own:
             if not probe.has_ended and now - probe.began_at > _SLOW_SECONDS:
                 self._probes.overloaded_until = now + _OVERLOAD_SECONDS
@@ -279,7 +283,9 @@ class Wait:
         lost_until = self._sent_at + self._span_seconds / 4 if self._hedge is not None else -inf
         if not own and may_stay and self._probes.has_heard(self._url, self._sent_at):
             # Another call has left a connection that works, while this one may still wait for its handshake.
-            own.append(self._probes.probe(self._url, self._sent_at, own, is_fresh=False, lost_until=lost_until))
+            # If only a watch has had a response, the idle connections are as old as that of this call, and may be dead, too.
+            is_fresh = self._probes.connection_kept_at.get(self._url, -inf) <= self._sent_at
+            own.append(self._probes.probe(self._url, self._sent_at, own, is_fresh=is_fresh, lost_until=lost_until))
             self._probe_at = now + self._silence_seconds
             return
         if any(probe.wins_at < inf for probe in own) or sum(not probe.is_refused for probe in own) >= _PROBES_COUNT:
