@@ -17,6 +17,7 @@ from hraft.client.credentials import Credentials
 from hraft.client.drivers.interface import IDLE_SECONDS, LONGEST_WAIT_SECONDS, Driver, NoResponse, NotSent, response_timeout
 from hraft.client.errors import BadResponse, ClientError, OutcomeUnknown, Refused, Unavailable
 from hraft.client.routing.batches import Batches
+from hraft.client.routing.cluster_loss import ClusterLoss
 from hraft.client.routing.clusters import SPLIT_BRAIN, TWO_CLUSTERS, WRONG_CLUSTER, has_ids, has_same_ids
 from hraft.client.routing.endpoints import CLIENT_MEMBER_CHECK_SECONDS, EndpointList, Round, Way
 from hraft.client.routing.event_log import EventLog
@@ -90,6 +91,7 @@ class Caller:
         self.has_spare_until = -inf
         self.response_times = ResponseTimes()
         self.own_writes = OwnWrites()
+        self.cluster_loss = ClusterLoss(self.scope, endpoints, self._discover)
         self.probes = Probes(self.scope, endpoints, self._note_late)
         self.calls_in_progress: set[_Call] = set()
         self.key_paths = KeyPaths(self.exchange)
@@ -203,22 +205,11 @@ class Caller:
                     members = read_cluster(response.body).members
                     self.endpoints.members_reported([each.http_address for each in members if each.http_address], url)
 
-    async def has_working_cluster(self, url: str, within_seconds: float, scope: Scope) -> bool:
-        """Return whether this node belongs to the cluster of the client, and reports a leader or a majority that elects one."""
-        seconds = max(0.001, min(CLIENT_MEMBER_CHECK_SECONDS, within_seconds))
+    async def _discover(self, url: str) -> Response:
         # The address of a member may have another owner by now. A listed endpoint may be a proxy that needs the login.
         credentials = self.credentials if url in self.endpoints.urls else None
-        request = Request("GET", "/v1/discovery")
-        try:
-            response = await self._exchange(url, request, credentials, seconds, self.driver.seconds() + seconds, scope)
-        except (NoResponse, BadResponse):
-            return False
-        claim = problem_document(response).get("claim")
-        if response.cluster != self.endpoints.cluster or not isinstance(claim, dict):
-            return False
-        # Such a node has started with old data, and waits because the other cluster has replaced its own.
-        is_waiting = claim.get("is_paused") and not claim.get("is_serving")
-        return bool(claim.get("has_leader") or claim.get("has_majority")) and not is_waiting
+        request, seconds = Request("GET", "/v1/discovery"), CLIENT_MEMBER_CHECK_SECONDS
+        return await self._exchange(url, request, credentials, seconds, self.driver.seconds() + seconds, self.scope)
 
     def _note_late(self, url: str, seconds: float) -> None:
         self.last_error = f"{url}: {response_timeout(seconds)}"
@@ -367,7 +358,7 @@ class _Call:
                         caller.own_writes.record(request, response)
                     self._scope.responded()
                     caller.log.responded()
-                    caller.last_error = caller.waiting_since = None
+                    caller.last_error = caller.waiting_since = caller.cluster_loss.lost_cluster = None
                     caller.reconnect_at = inf
                     if has_spare:
                         caller.has_spare_until = self._driver.seconds() + IDLE_SECONDS
@@ -580,29 +571,19 @@ class _Call:
         return Verdict.RETRY
 
     async def _stays_with_own_cluster(self, response: Response) -> bool:
-        """Return whether the cluster of the client still works, although a response from a related cluster could replace it.
-
-        Errors of the own nodes do not show that their cluster is gone, because an election causes the same errors as a lost
-        majority. The related cluster may be a restore by mistake, which lacks the client's writes although its revision is
-        higher. So this asks the other nodes whether they still have a majority.
-        """
+        """Return whether a response is from a related cluster, although the cluster of the client may still work."""
         caller, endpoints = self._caller, self._caller.endpoints
         if response.cluster is None or endpoints.cluster is None or not has_same_ids(response.cluster, endpoints.cluster):
             return False
         if not _is_served(response) or not endpoints.may_use(response.url, response.cluster):
             return False
-        urls = [url for url in dict.fromkeys((*endpoints.in_order(), *endpoints.members)) if url != response.url]
         try:
-            for url in urls:
-                if await caller.has_working_cluster(
-                    url, (self._deadline - self._driver.seconds()) / (2 * len(urls)), self._scope
-                ):
-                    return True
+            is_lost = await caller.cluster_loss.is_lost(response.url, self._deadline, self._scope)
         except BaseException:  # Cancelled, for example.
             if response.stream is not None:
                 response.stream.close()
             raise
-        return False
+        return not is_lost and response.cluster != endpoints.cluster  # Another call may have moved the client meanwhile.
 
     async def _judge_unchecked(
         self, ways: Round, response: Response, cluster: str, silence_seconds: float

@@ -6,6 +6,7 @@ import logging
 
 import pytest
 from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
 
 from hraft.client.errors import LockLost, LoginNeeded, OutcomeUnknown, Refused, Unavailable
 from hraft.client.routing.scope import CLIENT_REFUSED_SECONDS
@@ -91,6 +92,7 @@ def test_a_late_acknowledgement_of_the_older_cluster_is_no_success(network):
     network.place(None, OLD, None)
     client._caller.endpoints.failed(network.nodes[0])
     late.callback(responses[0])
+    network.advance(0.1)
     assert isinstance(errors[0].value, OutcomeUnknown)
 
 
@@ -109,6 +111,7 @@ def test_an_acknowledgement_that_arrives_late_does_not_replace_a_later_one(netwo
     Deferred.fromCoroutine(client.put("a", "1"))
     last = network.run(client.put("b", "1"), 0.1)
     late.callback(responses[0])
+    network.advance(0.1)
     network.backends[OLD].apply(RaiseRevision(last.revision - 1))
     network.place(None, OLD, OLD)
     assert_split_brain(network.name_for(client))
@@ -380,3 +383,57 @@ def test_a_client_stays_with_a_cluster_that_has_a_majority(network, has_written,
         assert restored_entries_count == network.backends[RESTORED].index
         network.overrides.clear()
     assert (OLD if stays else RESTORED) == network.name_for(client)
+
+
+def delay_discovery(network, seconds):
+    """Let /v1/discovery respond late. With None, it never responds."""
+    request = network.request
+
+    def delayed(method, uri, *arguments):
+        if not uri.endswith(b"/v1/discovery"):
+            return request(method, uri, *arguments)
+        return Deferred() if seconds is None else deferLater(network.clock, seconds, request, method, uri, *arguments)
+
+    network.request = delayed
+
+
+@pytest.mark.parametrize("end", ["deadline", "closed watch"])
+def test_a_call_that_ends_during_the_check_does_not_move_the_client(network, end):
+    network.place(OLD, OLD, OLD)
+    client = writer(network, deadline_seconds=1.0)
+    network.place(RESTORED, OLD, OLD)
+    for number in (1, 2):
+        network.override(number, 503, "no_leader")
+    delay_discovery(network, 0.6)
+    if end == "deadline":
+        for _ in range(3):
+            assert isinstance(network.name_for(client), Unavailable)
+    else:
+        watch = client.watch(prefix="")
+        Deferred.fromCoroutine(watch.__aenter__()).addErrback(lambda _: None)
+        network.advance(0.2, 0.01)
+        watch.close()
+        network.advance(0.1, 0.01)
+    network.overrides.clear()
+    assert OLD == network.name_for(client)
+
+
+def test_a_client_with_a_short_deadline_moves_although_the_lost_machines_do_not_respond(network):
+    network.place(OLD, OLD, OLD)
+    client = writer(network, deadline_seconds=0.3)
+    network.place(RECOVERED, None, None)
+    delay_discovery(network, None)
+    network.name_for(client)
+    network.advance(60)
+    assert RECOVERED == network.name_for(client)
+
+
+def test_a_cluster_that_serves_again_is_checked_again(network):
+    client = writer(network)
+    network.place(None, OLD, None)
+    assert_split_brain(network.name_for(client))
+    network.place(RECOVERED, None, None)
+    assert RECOVERED == network.name_for(client)
+    network.place(RECOVERED, RESTORED, None)
+    network.override(0, 503, "no_leader")
+    assert isinstance(network.run(client.get("name"), CLIENT_DEADLINE_SECONDS + 1), Unavailable)
