@@ -9,6 +9,7 @@ from types import FrameType
 from typing import Any
 
 import hraft
+from tests.support.paused_collector import paused_collector
 
 _HRAFT = str(Path(hraft.__file__).parent)
 _SIMULATION = str(Path(hraft.__file__).parent / "simulation")
@@ -27,7 +28,8 @@ def calls_in(work: Callable[[], object]) -> int:
     before = sys.getprofile()
     sys.setprofile(looked)
     try:
-        work()
+        with paused_collector():
+            work()
     finally:
         sys.setprofile(before)
     return count

@@ -9,6 +9,7 @@ from types import FrameType
 from typing import Any
 
 import hraft
+from tests.support.paused_collector import paused_collector
 from tests.support.watch_doubles import TurningClock
 
 _HRAFT = str(Path(hraft.__file__).parent)
@@ -35,7 +36,8 @@ class CallClock(TurningClock):
         began_seconds, before = self.rightNow, sys.getprofile()
         sys.setprofile(looked)
         try:
-            work()
+            with paused_collector():
+                work()
         finally:
             sys.setprofile(before)
         return self.rightNow - began_seconds

@@ -13,6 +13,7 @@ from pydantic_settings import BaseSettings, JsonConfigSettingsSource
 
 from hraft.client.mirrors.settings import SettingsReader
 from hraft.client.mirrors.settings.sources import collected
+from tests.support.paused_collector import paused_collector
 
 T = TypeVar("T")
 
@@ -299,7 +300,8 @@ def calls_count(model, values):
 
     sys.setprofile(count)
     try:
-        value, _ = read(model, values)
+        with paused_collector():
+            value, _ = read(model, values)
     finally:
         sys.setprofile(None)
     assert isinstance(value, model)
