@@ -69,7 +69,8 @@ def test_the_reference_has_the_fields_of_results() -> None:
 def test_the_reference_has_the_methods_of_the_client_and_the_cluster() -> None:
     for kind in (hraft.AsyncioClient, hraft.testing.Cluster):
         names = set(re.findall(rf"^#### {kind.__name__}\.(\w+)$", (DOCS / "api.md").read_text("utf-8"), re.MULTILINE))
-        assert {name for name, member in public_members(kind) if callable(member)} <= names <= set(dir(kind))
+        methods = {name for name, member in public_members(kind) if callable(member)}
+        assert methods <= names <= set(dir(kind)), "list a new method in docs/man/python_api.py, and generate the pages"
         assert len(names) > 20
 
 
