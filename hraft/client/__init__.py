@@ -14,6 +14,7 @@ Each of these layers imports only from the layers below it:
 - `routing/`: scopes, the choice of a node, timeouts, retries, sessions and batches
 - `wire/`: requests, responses and their JSON
 - `drivers/`: all I/O and waiting: with aiohttp, with treq, or with sockets and threads
+- `checkpoints.py`: the periods of jobs, and which keys record them
 - `errors.py`, `results.py`, `transactions.py`, `credentials.py`: the values that programs pass and get
 
 Each rule of docs/reference.md for the program around the client has one place: `Scope.end_with` for references,

@@ -97,7 +97,7 @@ MAY_IMPORT: dict[str, tuple[str, ...]] = {
 PARTS = {
     "client": (
         "credentials results transactions",
-        "errors",
+        "checkpoints errors",
         "drivers",
         "wire",
         "routing",

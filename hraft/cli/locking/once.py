@@ -15,10 +15,11 @@ from hraft.cli.locking.locks import CommandRunner, Locking, ttl_option
 from hraft.cli.printing import complain
 from hraft.cli.reactor import run_in_reactor
 from hraft.cli.session import Session, bytes_of, pass_session
+from hraft.client.checkpoints import check_period
 from hraft.client.client import Client
 from hraft.client.errors import LockLost
 from hraft.client.recipes.contender import this_program
-from hraft.client.recipes.once import Job, check_period
+from hraft.client.recipes.once import Job
 from hraft.durations import parse_whole_seconds
 
 _LONGEST_INTERVAL_SECONDS = 99_999 * 7 * 86_400

@@ -12,15 +12,16 @@ import click
 from hraft.cli.printing import complain, field, shortened, shown
 from hraft.cli.session import Session, bytes_of, offline, pass_session
 from hraft.cli.store.bulk_write import changes_of, check_sizes, first_with_value, write_keys
+from hraft.cli.store.hiding_keys import warn_of_hiding_keys
 from hraft.cli.store.hints import can_be_pruned, hint_at_backup, hint_at_prefix, hint_at_undo
 from hraft.cli.store.history_room import HistoryRoom
 from hraft.cli.store.key_files.entries import Incomplete, Omitted, Warn, quoted
-from hraft.cli.store.key_files.formats import READERS, WRITTEN_FORMATS, file_in_parts, read_keys
+from hraft.cli.store.key_files.formats import READERS, WRITTEN_FORMATS, file_in_parts, has_types, read_keys
 from hraft.cli.store.keys import read_input, revision_option
-from hraft.cli.store.marks import is_mark, report_marks, without_passed_marks
+from hraft.cli.store.marks import report_marks, without_passed_marks
 from hraft.cli.store.prefix_import import PrefixImport
 from hraft.cli.store.prefix_reading import items_at, read_prefix
-from hraft.cli.store.untyped_tables import warn_of_keys_in_tables, with_whole_tables
+from hraft.client.checkpoints import is_checkpoint
 from hraft.client.client import Client
 from hraft.client.transactions import Put, to_bytes
 from hraft.errors import HraftError
@@ -65,8 +66,10 @@ def import_keys(
     name such as `/shop/` is stored as JSON in the key of its table. Without --model, each null gets a warning, because a
     program cannot tell it from the string `null`.
 
-    With --model, a table whose entries would lose their types, such as a `dict[str, Any]`, is stored as JSON in one key. The
-    keys that an earlier import has written for these entries are deleted. Entries that the file lacks stay until --prune.
+    With --model, the command builds the settings twice: from the file, and from its keys as a mirror would. If a value differs,
+    it writes nothing. A table that would lose the types of its entries, such as a `dict[str, Any]`, is stored as JSON in one key.
+    So is an `OrderedDict` that would lose its order. The keys that an earlier import has written for these entries are deleted.
+    Entries that the file lacks stay until --prune.
 
     The JSON can also be the output of `consul kv export` or `etcdctl get -w json`. Output of etcdctl with only empty values may
     come from `--keys-only`, and is refused if it would empty a key.
@@ -96,7 +99,7 @@ def import_keys(
     model = None if model_name is None else _model_check(session, model_name, prefix, warn)
     values = _read_file(file, kind, prefix, model, is_pruning, warn)
     if model is not None:
-        values = with_whole_tables(values, bytes_of(prefix), model.trial)
+        values = model.keys_to_store(values, has_types(str(getattr(file, "name", "stdin")), kind))
     if model is not None and is_pruning:
         try:
             model.check(values)  # The file must be complete, so its errors need no node.
@@ -113,7 +116,7 @@ def import_keys(
         whole = PrefixImport(session, bytes_of(prefix), wanted, is_pruning, model, warn, room) if is_pruning or model else None
         if whole is None:
             await room.read_and_check(client, wanted)
-            await warn_of_keys_in_tables(client, wanted, bytes_of(prefix), warn)
+            await warn_of_hiding_keys(client, wanted, bytes_of(prefix), warn)
         if is_dry_run:
             changes, deletions = (await whole.plan(client))[:2] if whole else (await changes_of(session, client, puts), [])
             # A table can have gained entries of the store, which stay out of the log of a CI.
@@ -248,7 +251,7 @@ def export_keys(session: Session, prefix: str, kind: str, revision: int | None, 
 
         values = lasting_values(backup, start, revision)
     if backup is not None or revision is not None:
-        marks = [key for key, value in values.items() if is_mark(key, value)]
+        marks = [key for key, value in values.items() if is_checkpoint(key, value)]
         report_marks(marks, "left out", "if the store has lost them, set them with `hraft put`, or jobs run again", warn)
         for key in marks:
             del values[key]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import sys
 import warnings
 from collections.abc import Collection, Iterator, Mapping
@@ -12,20 +13,31 @@ from functools import reduce
 from importlib import import_module
 from traceback import extract_tb, walk_tb
 from types import ModuleType
-from typing import Any
+from typing import Any, TypeVar
 
 from hraft.cli.printing import Printing, complain
+from hraft.cli.store.comparison_report import ComparisonReport, order_warning
+from hraft.cli.store.file_comparison import reordered_mappings
+from hraft.cli.store.json_tables import Table, with_whole_tables
 from hraft.cli.store.key_files.entries import Entry, Warn
-from hraft.cli.store.key_files.nested import NonString, String
+from hraft.cli.store.key_files.nested import NonString, String, listed, parsed_document
 from hraft.cli.store.model_variables import Variables, settings_in
-from hraft.cli.store.untyped_tables import Table
+from hraft.cli.store.surviving_tables import with_surviving_tables
 from hraft.client.errors import InvalidSettings
 from hraft.client.mirrors.settings import SettingsReader
 from hraft.client.mirrors.settings.reader import USE_INIT_SETTINGS, Findings
 from hraft.client.mirrors.settings.sources import Role, ignores_arguments, library_version, only_sources
 from hraft.errors import printable
 
+T = TypeVar("T")
+
 _TEXT_IN_TABLE = "the table is stored as JSON, so its dates, times, inf and nan are read as text"
+_NOT_COMPARED = (
+    "could not compare the keys with the file, because the model's library cannot build this file by itself (as with `5m`, "
+    "names such as db/host, or required fields that only the store has); a validator may get other types than the file has"
+)
+#: Numbers of YAML 1.2 that are strings in YAML 1.1, which PyYAML follows.
+_STRING_FOR_PYYAML = re.compile(rb"-?[0-9]+([eE][-+]|(\.[0-9]+)?[eE])[0-9]+")
 
 
 class WrongKeys(ValueError):
@@ -103,6 +115,10 @@ class ModelCheck:
             raise ValueError(str(error)) from error
         self._prefix, self._printing, self._warn = prefix, printing, warn
         self._variables: Variables | None = None
+        #: Whether the format of the file has types, its document, and the comparison of its keys with that document.
+        self._has_types = False
+        self._parsed: dict[str, Any] | None = None
+        self._report_of_comparison: ComparisonReport | None = None
         if self._settings and library_version() < (2, 6):
             version = sys.modules["pydantic_settings"].__version__
             warn(f"the check needs pydantic-settings 2.6 or later, and this is {version}, so it may miss errors")
@@ -123,16 +139,37 @@ class ModelCheck:
         """Return whether the file has an empty line for this key, which the model ignores."""
         return self._variables is not None and self._variables.has_placeholder_for(_text(key[len(self._prefix) :]))
 
-    def trial(self, values: Mapping[bytes, bytes]) -> Findings:
-        """Return what is wrong with these keys, which have their prefix, and report nothing."""
-        with _running_program(is_trial=True):
-            return self._findings(values)
+    def keys_to_store(self, values: Mapping[bytes, bytes], has_types: bool) -> dict[bytes, bytes]:
+        """Return the keys of a file, with JSON for each table that needs it, and compare them with the file for `check`.
 
-    def _findings(self, keys: Mapping[bytes, bytes]) -> Findings:
-        values = {_text(key[len(self._prefix) :]): value for key, value in keys.items()}
+        All keys have their prefix. `has_types` is True for JSON, TOML and YAML.
+        """
+        self._has_types = has_types and bool(values)
+        self._parsed = parsed_document(values.values()) if self._has_types else None
+        with _running_program(is_trial=True):
+            result = with_whole_tables(values, self._prefix, self._findings)
+            if self._parsed is not None:
+                best = with_surviving_tables(self._reader.model, self._parsed, result, self._prefix, self._findings)
+                result = best.values
+                if best.comparison is not None:
+                    document = best.findings.conversion.document
+                    self._report_of_comparison = ComparisonReport(
+                        best.comparison, _text(self._prefix), self._names(result), self._parsed, document
+                    )
+        in_tables = {key: value for key, value in values.items() if key not in result and isinstance(value, NonString)}
+        if numbers := {key: value for key, value in in_tables.items() if value.place and _STRING_FOR_PYYAML.fullmatch(value)}:
+            self._warn(f"PyYAML reads these as strings, but they are stored as numbers: {listed(numbers)}; a string needs quotes")
+        return result
+
+    def _names(self, keys: Mapping[bytes, T]) -> dict[str, T]:
+        return {_text(key[len(self._prefix) :]): value for key, value in keys.items()}
+
+    def _findings(self, keys: Mapping[bytes, bytes], leases: Mapping[bytes, int] = {}) -> Findings:
+        values = self._names(keys)
         strings = {name for name, value in values.items() if isinstance(value, String)}
         non_strings = {name for name, value in values.items() if isinstance(value, NonString)}
-        return self._reader.check({name: bytes(value) for name, value in values.items()}, strings, non_strings)
+        plain = {name: bytes(value) for name, value in values.items()}
+        return self._reader.check(plain, strings, non_strings, self._names(leases))
 
     def check(
         self,
@@ -140,19 +177,18 @@ class ModelCheck:
         kept: Mapping[bytes, bytes] = {},
         expiring: Collection[bytes] = (),
         deleted: Collection[bytes] = (),
+        leases: Mapping[bytes, int] = {},
     ) -> None:
         """Report all wrong and unknown keys, and raise WrongKeys if there is one. All keys have their prefix.
 
-        `kept` are the keys that only the store has. Those that are `expiring`, such as locks, need not be known to the model.
-        `deleted` are the keys that the import prunes.
+        `kept` are the keys that only the store has, and `leases` are their leases. Those that are `expiring`, such as locks, need
+        not be known to the model. `deleted` are the keys that the import prunes.
         """
-        values = {_text(key[len(self._prefix) :]): bytes(value) for key, value in {**kept, **of_file}.items()}
         with _running_program():
-            findings = self._findings({**kept, **of_file})
-        tables = {_text(key) for key, value in of_file.items() if isinstance(value, Table)}
-        for key, doubt in findings.doubts.items():
-            self._warn(f"{key!r}: {_TEXT_IN_TABLE if key in tables else doubt}")
+            findings = self._findings({**kept, **of_file}, leases)
+        self._warn_of_types(findings, of_file)
         temporary, stored = set(map(_text, expiring)), set(map(_text, kept))
+        file_values = {_text(key): value for key, value in of_file.items()}
 
         def origin(keys: Collection[str]) -> str:
             if len(keys) != 1 or not stored.issuperset(keys):
@@ -163,30 +199,72 @@ class ModelCheck:
             solution = "expires" if temporary.issuperset(keys) else f"{way} deletes it"
             return f" (it is only in the store, and {solution})"
 
+        report = self._report_of_comparison
+        changed_inputs = report.changed_inputs() if report else {}
         for error in findings.errors:
-            self._report("InvalidSettings", f"{error}{origin(error.keys)}", keys=error.keys)
+            changed = changed_inputs.get(error.keys[0]) if len(error.keys) == 1 else None
+            self._report("InvalidSettings", f"{error}{origin(error.keys)}{f'; {changed}' if changed else ''}", keys=error.keys)
         unknown = {key: nearest for key, nearest in findings.unknown.items() if key not in temporary}
         for key, nearest in unknown.items():
             suggestion = "" if nearest is None else f"; did you mean {nearest!r}?"
             self._report(
                 "UnknownKey", f"{key!r}: the model has no such field{origin([key])}{suggestion}", keys=[key], nearest=nearest
             )
-        if findings.errors or unknown:
-            counts = f"{len(findings.errors)} wrong, {len(unknown)} unknown"
+        wrong = report.errors() if report and not findings.errors and not unknown else {}
+        reordered = self._reordered_tables(findings, stored)
+        for key in reordered:
+            if f"{key.removeprefix(_text(self._prefix))}/" in findings.conversion.document.ordered:
+                wrong[key] = f"this OrderedDict would lose the order of the file{origin([key]) if key in stored else ''}"
+        for key, other in findings.hidden.items():
+            reason = f"it has no effect{origin([key])}, because {other!r} takes precedence{origin([other])}"
+            # An empty table deletes no entries without --prune, and the old form of a setting does no harm if it is hidden.
+            is_lost = key in file_values and file_values[key] != b"{}" and other in stored
+            if key not in temporary and (is_lost or key.startswith(f"{other}/")):
+                wrong[key] = reason
+            elif key not in temporary:
+                self._warn(f"{key!r}: {reason}")
+        for key, reason in wrong.items():
+            self._report("InvalidSettings", f"{key!r}: {reason}", keys=[key])
+        if findings.errors or wrong or unknown:
+            counts = f"{len(findings.errors) + len(wrong)} wrong, {len(unknown)} unknown"
             raise WrongKeys(f"the keys do not fit {self._reader.model.__name__}: {counts}; nothing was written")
+        if reordered:
+            self._warn(order_warning(reordered))
+        if self._has_types and report is None:
+            self._warn(_NOT_COMPARED)
+        values = {name: bytes(value) for name, value in self._names({**kept, **of_file}).items()}
         if self._settings:
             with _running_program(is_trial=True):
-                self._warn_of_local_values(values, deleted)
+                self._warn_of_local_values(values, deleted, self._names(leases))
                 if self._variables is not None:
                     self._variables.check_deletions([_text(key[len(self._prefix) :]) for key in deleted])
                     self._variables.compare(values)
 
-    def _warn_of_local_values(self, values: Mapping[str, bytes], deleted: Collection[bytes]) -> None:
+    def _warn_of_types(self, findings: Findings, of_file: Mapping[bytes, bytes]) -> None:
+        """Warn of the documented differences. Without a comparison, that is each key whose text cannot tell its type."""
+        tables = {_text(key) for key, value in of_file.items() if isinstance(value, Table)}
+        doubts = {key: _TEXT_IN_TABLE if key in tables else doubt for key, doubt in findings.doubts.items()}
+        report = self._report_of_comparison
+        for key, text in report.warnings(doubts, findings.conversion.document.from_defaults) if report else doubts.items():
+            self._warn(f"{key!r}: {text}")
+
+    def _reordered_tables(self, findings: Findings, stored: Collection[str]) -> list[str]:
+        """Return the keys of the tables whose entries the program gets in another order than the file has."""
+        if self._parsed is None:
+            return []
+        paths = reordered_mappings(self._parsed, findings.conversion.document)
+        keys = [_text(self._prefix) + "/".join(path) for path in paths]
+        if self._report_of_comparison is None:
+            return keys
+        # The comparison has seen only the file. JSON that stays in the store gives its own order to the keys below it.
+        return [*self._report_of_comparison.reordered(), *(key for key in keys if key in stored)]
+
+    def _warn_of_local_values(self, values: Mapping[str, bytes], deleted: Collection[bytes], leases: Mapping[str, int]) -> None:
         """Warn if the keys are only valid with something that the machines of the program may lack."""
 
         def errors_with(*roles: Role) -> dict[tuple[str, ...], InvalidSettings]:
             with only_sources(self._settings, lambda role, _: role in roles):
-                return {error.keys: error for error in self._reader.check(values).errors}
+                return {error.keys: error for error in self._reader.check(values, leases=leases).errors}
 
         errors = errors_with(Role.ARGUMENTS, Role.ENVIRONMENT, Role.DEPLOYMENT)
         for error in errors.values():

@@ -45,7 +45,7 @@ def settings_in(model: Any, path: Path = (), outer: tuple[Any, ...] = ()) -> Ite
     for field in fields_of(model):
         kinds = [kind for kind in alternatives(field.annotation) if is_model(kind)]
         if len(kinds) == 1 and kinds[0] not in outer and field.default is not None:
-            yield from settings_in(kinds[0], (*path, field.names[0]), (*outer, model))
+            yield from settings_in(kinds[0], (*path, *field.key.split("/")), (*outer, model))
 
 
 class _Settings:

@@ -18,10 +18,11 @@ from hraft.cli.store.bulk_write import (
     write_in_parts,
 )
 from hraft.cli.store.history_room import HistoryRoom
+from hraft.cli.store.json_tables import replaced_keys_of, warn_of_hidden_entries, with_stored_entries
 from hraft.cli.store.key_files.entries import Warn, quoted
-from hraft.cli.store.marks import is_mark, report_marks
+from hraft.cli.store.marks import report_marks
 from hraft.cli.store.prefix_reading import read_prefix
-from hraft.cli.store.untyped_tables import replaced_keys_of, warn_of_hidden_entries, with_stored_entries
+from hraft.client.checkpoints import is_checkpoint
 from hraft.client.client import Client
 from hraft.client.results import DeleteDone
 from hraft.client.transactions import Compare, Comparison, Delete, Put
@@ -78,7 +79,7 @@ class PrefixImport:
         if leased := [pair.key for pair in pairs if pair.lease is not None and pair.key in self._values]:
             self._warn(f"keys of the file replace {len(leased):,} with a lease, and do not expire, such as {quoted(leased[0])}")
         others = [pair for pair in pairs if pair.key not in self._values]
-        marks = [pair.key for pair in others if pair.lease is None and is_mark(pair.key, pair.value)]
+        marks = [pair.key for pair in others if pair.lease is None and is_checkpoint(pair.key, pair.value)]
         spared = {*marks, *(pair.key for pair in others if pair.lease is not None)}
         if self._model is not None:  # The real value of a placeholder may have been set by hand.
             spared |= {pair.key for pair in others if pair.value and self._model.has_placeholder_for(pair.key)}
@@ -96,7 +97,8 @@ class PrefixImport:
         deleted = set(deletions)
         kept = {pair.key: pair.value for pair in others if pair.key not in deleted}
         warn_of_hidden_entries(self._values, kept, self._warn)
-        self._model.check(values, kept, spared, [key for key in deletions if key not in replaced])
+        leases = {pair.key: pair.lease for pair in others if pair.lease is not None}
+        self._model.check(values, kept, spared, [key for key in deletions if key not in replaced], leases)
         if len(pairs) > limits.TRANSACTION_KEYS_COUNT - 2 * limits.TRANSACTION_OPERATIONS_COUNT:
             return Plan(changes, deletions, guards, is_guarded=False)
         # The comparison of a prefix sees only the keys that exist, so each key that must stay needs its own.

@@ -15,6 +15,7 @@ from functools import partial
 from importlib import import_module
 from itertools import count
 from math import inf
+from operator import attrgetter
 from threading import Lock
 from typing import TYPE_CHECKING, TypeAlias
 
@@ -114,7 +115,7 @@ class Follower:
         self._is_cache_missing = self.has_inherited = False
 
     def __repr__(self) -> str:
-        return f"<mirror of {self.display_prefix!r}: {self.pairs}>"
+        return f"<mirror of {self.display_prefix!r}: {self.pairs and self.sorted_content()}>"
 
     @property
     def age_seconds(self) -> float:
@@ -202,6 +203,17 @@ class Follower:
         if self.pairs is None:
             raise RuntimeError(NOT_BEGUN)
         return self.pairs
+
+    def sorted_content(self) -> Pairs:
+        """Return a copy of the content in the byte order of its keys, so that the order is the same in each process.
+
+        `content` has new keys at its end, because sorting them into place would make each change slow in a large mirror.
+        """
+        pairs = self.content.copy()
+        keys = list(map(attrgetter("key"), pairs.values()))
+        if keys == sorted(keys):
+            return pairs
+        return dict(sorted(pairs.items(), key=lambda item: item[1].key))
 
     @property
     def last_confirmed_at(self) -> float:

@@ -78,22 +78,22 @@ class KeysHandle(MirrorHandle[Follower], Mapping[str, KeyValue]):
         return self._slot.begun().content[name]
 
     def __iter__(self) -> Iterator[str]:
-        return iter(self._slot.begun().content.copy())
+        return iter(self._slot.begun().sorted_content())
 
     def __len__(self) -> int:
         return len(self._slot.begun().content)
 
     def keys(self) -> KeysView[str]:
         """Return the current names. Later changes do not affect the result."""
-        return self._slot.begun().content.copy().keys()
+        return self._slot.begun().sorted_content().keys()
 
     def items(self) -> ItemsView[str, KeyValue]:
         """Return the current names and records. Later changes do not affect the result."""
-        return self._slot.begun().content.copy().items()
+        return self._slot.begun().sorted_content().items()
 
     def values(self) -> ValuesView[KeyValue]:
         """Return the current records. Later changes do not affect the result."""
-        return self._slot.begun().content.copy().values()
+        return self._slot.begun().sorted_content().values()
 
 
 class SettingsHandle(MirrorHandle[TypedFollower[T]]):
@@ -149,7 +149,8 @@ class Mirror(_AsyncMirror[Follower], KeysHandle):
     no node responds, it keeps its content; see `age_seconds`. It can be iterated while changes arrive: an iteration, and each
     result of `items()` and `values()`, has the content of one moment.
 
-    Names are the keys without the prefix, as text. Bytes that are not UTF-8 are escaped with `surrogateescape`.
+    Names are the keys without the prefix, as text, and an iteration has them in the byte order of the keys.
+    Bytes that are not UTF-8 are escaped with `surrogateescape`.
     """
 
     def __init__(

@@ -15,7 +15,6 @@ from hraft.client.mirrors.cache import Pairs, Position, State
 from hraft.client.mirrors.change_queue import merged
 from hraft.client.mirrors.follower import NOT_BEGUN, Follower, OnChange, difference
 from hraft.client.mirrors.settings import SettingsReader
-from hraft.client.mirrors.settings.reader import WARNINGS_COUNT
 from hraft.client.results import Event
 from hraft.client.routing.clusters import has_same_ids
 
@@ -179,7 +178,9 @@ class TypedFollower(Follower, Generic[T]):
         return len(steps) - 1
 
     def _instance(self, pairs: Pairs, changes: list[Event]) -> T | InvalidSettings:
-        return self._reader.read({name: pair.value for name, pair in pairs.items()}, [self._name(event.key) for event in changes])
+        values = {name: pair.value for name, pair in pairs.items()}
+        leases = {name: pair.lease for name, pair in pairs.items() if pair.lease}
+        return self._reader.read(values, [self._name(event.key) for event in changes], leases)
 
     def _report(self) -> None:
         with self._guard:
@@ -191,7 +192,7 @@ class TypedFollower(Follower, Generic[T]):
         try:
             if needs_timer:
                 self._start_timer()
-            for warning in warnings[:WARNINGS_COUNT]:
+            for warning in warnings:
                 self.scope.log.write("warning", "the mirror of %r %s", self.display_prefix, warning)
             if reason and reason != logged:
                 kept = "has no value" if self.good is None else "keeps its last good value"

@@ -6,7 +6,6 @@ the same name.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import count
@@ -14,31 +13,15 @@ from types import TracebackType
 from typing import NoReturn
 
 from hraft.client.calls import Calls
+from hraft.client.checkpoints import NUMBER, PERIOD_CHARACTERS_COUNT, check_period, numbers_of
 from hraft.client.errors import ClientError, Closed, Forbidden, LockLost, LoginNeeded, Refused
 from hraft.client.recipes.contender import Contender, this_program
 from hraft.client.results import TxnResult
 from hraft.client.routing.scope import Scope
-from hraft.client.transactions import Comparison, Fence, Operation, Put, Ttl, to_bytes, to_text
+from hraft.client.transactions import Comparison, Fence, Operation, Put, Ttl, to_bytes
 from hraft.lock_keys import LockHolder
 
-_PERIOD_CHARACTERS_COUNT = 200
 _REFUSED_PAUSE_SECONDS = 3.0
-_NUMBER = re.compile(r"[0-9]+")
-
-
-def check_period(period: str) -> str:
-    """Return a period unchanged. Raises ValueError if later ones would not be greater, as after "23:59" or "31.12.2027"."""
-    if len(to_text(period, "a period")) > _PERIOD_CHARACTERS_COUNT or not period.isprintable():
-        raise ValueError(f"a period must have at most {_PERIOD_CHARACTERS_COUNT} printable characters, unlike {period[:40]!r}")
-    numbers = _NUMBER.findall(period)
-    if not numbers or (len(numbers) > 1 and len(numbers[0]) < 4):
-        way_out = "begin with the year, as in '2027-03-01 10:00', or use one number that increases, as in 'release-42'"
-        raise ValueError(f"periods like {period!r} cannot be ordered: {way_out}")
-    return period
-
-
-def _numbers(period: str) -> list[int]:
-    return [int(number) for number in _NUMBER.findall(period)]
 
 
 class Job:
@@ -134,13 +117,13 @@ class Job:
         """Return whether `latest` is this period or a later one. Raises Refused if the two cannot be compared."""
         if latest is None:
             return False
-        if len(latest) > _PERIOD_CHARACTERS_COUNT or _NUMBER.split(latest) != _NUMBER.split(self._period):
+        if len(latest) > PERIOD_CHARACTERS_COUNT or NUMBER.split(latest) != NUMBER.split(self._period):
             detail = f"the period {self._period!r} cannot be compared with {latest[:40]!r}, which is done"
             way_out = (
                 f"write periods that differ only in their numbers, or set the key {self.contender.display_name} in the new form"
             )
             raise Refused(f"{detail}: {way_out}", "different_period")
-        return _numbers(latest) >= _numbers(self._period)
+        return numbers_of(latest) >= numbers_of(self._period)
 
 
 class JobHandle:

@@ -385,7 +385,7 @@ def test_a_check_doubts_a_decimal_for_which_pydantic_takes_another_model_of_a_un
     assert ["web/item/price"] == list(SettingsReader(model, "web/").check({"item/price": b"3"}, []).doubts)
 
 
-def test_a_key_that_resembles_a_field_gets_one_warning():
+def test_each_ignored_key_gets_one_warning():
     reader = SettingsReader(a_dataclass(db=Db, page_size=(int, 1)), "web/")
     for _ in range(2):
         reader.read(dict.fromkeys(["PAGE_SIZE", "DB__HOST", "db/prot", "colour", "db/timeout"], b"1"), [])
@@ -393,13 +393,17 @@ def test_a_key_that_resembles_a_field_gets_one_warning():
         "ignores 'web/DB__HOST'; did you mean 'web/db/host'?",
         "ignores 'web/PAGE_SIZE'; did you mean 'web/page_size'?",
         "ignores 'web/db/prot'; did you mean 'web/db/port'?",
+        "ignores 'web/colour', 'web/db/timeout', which the model does not read",
     ] == reader.warnings
 
 
 def test_a_prefix_without_its_slash_gets_one_warning():
     reader = SettingsReader(Db, "web")
     reader.read({"/host": b"a", "/port": b"1"}, [])
-    assert ["ignores 'web/host'; did you mean the prefix 'web/'?"] == reader.warnings
+    assert [
+        "ignores 'web/host'; did you mean the prefix 'web/'?",
+        "ignores 'web/port', which the model does not read",
+    ] == reader.warnings
 
 
 def test_variables_become_the_keys_of_fields():

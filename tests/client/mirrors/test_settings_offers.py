@@ -88,7 +88,8 @@ def renamed(request):
 def test_a_validator_gets_the_old_name(renamed):
     value, warnings = read(renamed, {"pagesize": "5", "disabled": "false", "database/port": "1", "colour": "red"})
     assert (5, True, Db(port=1)) == (value.page_size, value.enabled, value.db)
-    assert [] == warnings
+    is_extra = renamed.model_config["extra"] == "allow"
+    assert ([] if is_extra else ["ignores 'web/colour', which the model does not read"]) == warnings
 
 
 @pytest.mark.parametrize("text", ["5", "1.10", "true", "null"])
@@ -360,7 +361,7 @@ def test_a_check_of_the_whole_model_resets_no_alias_path():
                 raise ValueError("too many")
             return self
 
-    assert ("web/pool/min",) == read(Pool, {"db/host": "a", "pool/min": "20"})[0].keys
+    assert ("web/pool/min",) == SettingsReader(Pool, "web/").read({"db/host": b"a", "pool/min": b"20"}, ["pool/min"]).keys
 
 
 @pytest.mark.parametrize("count", [1, 100])

@@ -100,6 +100,11 @@ def text_of_file(data: bytes, encoding: str | None = None) -> str:
     raise ValueError("it is not text in UTF-8; save it as that, and a spreadsheet as CSV in UTF-8")
 
 
+def has_types(name: str, kind: str | None) -> bool:
+    """Return whether a file has one of the formats with types: JSON, TOML or YAML."""
+    return (kind or _format_of(name)) not in ("env", "csv")
+
+
 def _format_of(name: str) -> str | None:
     """Return the format that the name of a file shows. Raises ValueError for an unsupported one."""
     parts = PurePath(name.lower()).name.split(".")

@@ -9,10 +9,11 @@ import json
 import re
 import sys
 from base64 import b64decode, b64encode
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from datetime import date, time
-from functools import cache
+from functools import cache, reduce
 from itertools import islice
+from operator import getitem
 from typing import Any, Final
 
 import msgspec
@@ -44,6 +45,40 @@ class NonString(Typed):
     """The JSON text of a value that is a number, a truth value, a list, an object or null in its file."""
 
 
+class Timestamp(str):
+    """A date or a time without quotes in YAML. hraft keeps its text, but the YAML library of a program would convert it."""
+
+
+def parsed_document(values: Collection[bytes]) -> dict[str, Any] | None:
+    """Return the document from which these values come, with Python's types. Return None if their file has no types."""
+    document = {}
+    for value in values:
+        if not isinstance(value, Typed) or not value.path:
+            return None
+        document[value.path[0]] = value.root
+    return {name: _with_python_types(root) for name, root in document.items()}
+
+
+def _with_python_types(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {name: _with_python_types(inner) for name, inner in value.items()}
+    if isinstance(value, list):
+        return [_with_python_types(inner) for inner in value]
+    if isinstance(value, msgspec.Raw):
+        digits = bytes(value)
+        return int(digits) if digits.lstrip(b"-").isdigit() else float(digits)
+    return str(value) if isinstance(value, Timestamp) else value
+
+
+def has_timestamp(value: Typed) -> bool:
+    """Return whether a value was a `Timestamp` in its file, or a list or table that contains one."""
+    parts = [reduce(getitem, value.path[1:], value.root)]
+    for part in parts:
+        if isinstance(part, dict | list):
+            parts += part.values() if isinstance(part, dict) else part
+    return any(isinstance(part, Timestamp) for part in parts)
+
+
 def read_json(text: str, warn: Warn) -> Iterator[Entry]:
     """Read an object with keys and their values, or the output of Consul or etcd. Raises ValueError."""
     raw = msgspec.Raw  # Numbers stay as they are written: 1.10 can be a version.
@@ -52,6 +87,8 @@ def read_json(text: str, warn: Warn) -> Iterator[Entry]:
     except json.JSONDecodeError as error:
         if error.msg == "Extra data" and (advice := advice_for_listing(json.loads(text[: error.pos]))):
             raise ValueError(advice) from error
+        if text.lstrip().startswith("```"):
+            raise ValueError("it is a code block of Markdown; remove the lines with ```") from error
         raise ValueError(f"it is not JSON, which has no comments and no comma after the last item: {error}") from error
     if isinstance(found, list):
         yield from read_consul(found, warn)
@@ -110,11 +147,16 @@ def flattened(path: tuple[str, ...], value: Any, warn: Warn, root: Any = None) -
         if isinstance(value, dict | list):
             value = finite(value, cache(lambda: warn(f"JSON has no inf and nan, so {quoted(key)} has them as strings")))
         if not isinstance(value, bytes):
-            value = String(value.encode()) if isinstance(value, str) else NonString(msgspec.json.encode(value))
+            value = String(value.encode()) if isinstance(value, str) else NonString(json_of(value))
             value.path, value.root = path, root
         yield key.encode(), value, ""
     except UnicodeEncodeError as error:
         raise ValueError(f"the key {quoted(key)} or its value has half of a surrogate pair, which is not text") from error
+
+
+def json_of(value: Any) -> bytes:
+    """Return a part of a document as JSON."""
+    return msgspec.json.encode(value, enc_hook=str)  # msgspec does not encode a subclass of str, such as `Timestamp`.
 
 
 def _fits_into_key(name: str, value: Any) -> bool:

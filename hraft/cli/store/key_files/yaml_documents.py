@@ -14,7 +14,7 @@ import msgspec
 import yaml
 
 from hraft.cli.store.key_files.entries import Entry, Warn, quoted
-from hraft.cli.store.key_files.nested import Typed, flattened
+from hraft.cli.store.key_files.nested import Timestamp, Typed, flattened
 
 #: What all aliases together may add to a document.
 ALIASED_NODES_COUNT, ALIASED_CHARACTERS_COUNT = 100_000, 16_000_000
@@ -88,6 +88,8 @@ def _composed(text: str) -> _Composer:
     begun = f", {last.context} in line {last.context_mark.line + 1}" if last.context_mark else ""
     problem = re.sub(r"'!.*", "", str(last.problem))  # What looks like a tag may be a password.
     advice = "; write spaces instead of tabs" if "'\\t'" in str(last.problem) else ""
+    if (found := re.search(":\xa0", text)) is not None:
+        advice += f"; line {text.count(chr(10), 0, found.start()) + 1} has a no-break space after a colon"
     _refuse(last.problem_mark, f"it is not YAML: {problem}{begun}{advice}")
 
 
@@ -215,7 +217,7 @@ def _value_of(node: yaml.Node, doubts: dict[str, None]) -> Any:
         meaning = "a truth value; write true or false" if kind == "bool" else "a number; write it as in JSON"
         words = f"the value stays text as it is written, but other programs read {meaning}, or put it in quotes"
         doubts[f"line {node.start_mark.line + 1}: {words}"] = None
-    return text
+    return Timestamp(text) if kind == "timestamp" else text
 
 
 def _text_of(node: yaml.Node) -> str:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import re
 from collections import deque
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from itertools import chain
 from typing import Any
 
 from hraft.client.mirrors.settings.documents import AS_TEXT, Document, Knowledge, Values
-from hraft.client.mirrors.settings.models import MISSING
 from hraft.client.mirrors.settings.offers import Offer, by_name
 from hraft.client.mirrors.settings.paths import Path, differing_paths, folders_of
 from hraft.client.mirrors.settings.reasons import IS_MISSING, Mismatch, attempt, mismatches
@@ -181,17 +181,16 @@ class Conversion:
             return [each for each in wrong if each not in usual and each.reason != IS_MISSING]
 
         groups, verdicts = by_name(offers), {}
-        parts = [offer.withdraw() for offer in offers]
-        for group in (*groups[:_SUSPECTS_COUNT], [offer for rest in groups[_SUSPECTS_COUNT:] for offer in rest]):
-            if not group or not (wrong := errors(group)):
-                continue
-            if not errors(group, is_typed=False):
-                verdicts.update({offer.key: AS_TEXT for offer in group if offer.key not in earlier})
-            elif _reasons(errors([offer.renamed(_UNKNOWN) for offer in group])) == _reasons(wrong):
-                verdicts.update({offer.key: _MAKES_IT_FAIL for offer in group})
-            else:
-                self._blame(wrong, group)
-        _restore(offers, parts)
+        with _withdrawn(offers):
+            for group in (*groups[:_SUSPECTS_COUNT], [offer for rest in groups[_SUSPECTS_COUNT:] for offer in rest]):
+                if not group or not (wrong := errors(group)):
+                    continue
+                if not errors(group, is_typed=False):
+                    verdicts.update({offer.key: AS_TEXT for offer in group if offer.key not in earlier})
+                elif _is_same_refusal(wrong, errors([offer.renamed(_UNKNOWN) for offer in group])):
+                    verdicts.update({offer.key: _MAKES_IT_FAIL for offer in group})
+                else:
+                    self._blame(wrong, group)
         return verdicts
 
     def _blame(self, wrong: Iterable[Mismatch], offers: Iterable[Offer]) -> None:
@@ -205,11 +204,8 @@ class Conversion:
             self.blamed.setdefault(mismatch, nearest)
 
     def _without(self, offers: Sequence[Offer]) -> tuple[Any, list[Mismatch]]:
-        parts = [offer.withdraw() for offer in offers]
-        try:
+        with _withdrawn(offers):
             return attempt(self._model, self.document.content)
-        finally:
-            _restore(offers, parts)
 
     def read_among(self, offers: Iterable[Offer], is_thorough: bool = False) -> list[Offer]:
         """Return the offers that make a difference to the result. `is_thorough` is as for `differing_paths`."""
@@ -243,15 +239,33 @@ def _halves(leaves: list[Offer]) -> list[list[Offer]]:
     return [list(chain(*half)) for half in (groups[:middle], groups[middle:])] if middle else []
 
 
-def _restore(offers: Iterable[Offer], parts: Iterable[object]) -> None:
-    for offer, part in zip(offers, parts, strict=True):
-        if part is not MISSING:
-            offer.table[offer.name] = part
+@contextmanager
+def _withdrawn(offers: Sequence[Offer]) -> Iterator[None]:
+    """Remove offers from their document for the duration of the block. Afterwards, each table has its original order again."""
+    tables = {id(offer.table): offer.table for offer in offers}
+    originals = [(table, table.copy()) for table in tables.values()]
+    for offer in offers:
+        offer.withdraw()
+    try:
+        yield
+    finally:
+        for table, original in originals:
+            table.clear()
+            table.update(original)
 
 
-def _reasons(wrong: Iterable[Mismatch]) -> set[str]:
-    """Return the places and reasons of errors, as they would be without the suffix of renamed offers."""
-    return {re.sub(_UNKNOWN, "", f"{each.path} {each.reason}", flags=re.IGNORECASE) for each in wrong}
+def _is_same_refusal(wrong: Iterable[Mismatch], of_unknown_name: Iterable[Mismatch]) -> bool:
+    """Return whether the errors for an offer are those for an unknown name. They may have more words, such as a suggestion."""
+
+    def words(mismatches: Iterable[Mismatch]) -> dict[str, set[str]]:
+        by_place: dict[str, set[str]] = {}
+        for each in mismatches:
+            place, reason = (re.sub(_UNKNOWN, "", text, flags=re.IGNORECASE) for text in (_folder(each.path), each.reason))
+            by_place.setdefault(place, set()).update(re.findall(r"\w+", reason))
+        return by_place
+
+    own, unknown = words(wrong), words(of_unknown_name)
+    return own.keys() == unknown.keys() and all(unknown[place] <= own[place] for place in own)
 
 
 def _folder(path: Path) -> str:

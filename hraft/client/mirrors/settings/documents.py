@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import cache
@@ -10,8 +11,10 @@ from typing import Any, Literal, NamedTuple, get_args, get_origin, get_type_hint
 
 from hraft.client.mirrors.settings.models import (
     MISSING,
+    AliasPath,
     Field,
     OwnDocument,
+    alias_tables,
     alternatives,
     arguments_of,
     as_pydantic,
@@ -19,29 +22,36 @@ from hraft.client.mirrors.settings.models import (
     computed_names,
     fields_of,
     forbids_unknown_fields,
+    has_alternative_names,
     has_fields,
     is_class,
     is_model,
     is_pydantic,
     is_settings,
     item_annotation,
+    key_of,
     may_rename,
+    names_of,
     needs_own_document,
     options_of,
     pydantic_config,
     tag_of,
 )
 from hraft.client.mirrors.settings.offers import Offer
+from hraft.client.mirrors.settings.paths import value_at
 from hraft.client.mirrors.settings.reasons import attempt
 from hraft.client.mirrors.settings.sources import collected
 from hraft.client.mirrors.settings.spellings import Fraction, Spelling, choices_of, decoded
 
 Values = Mapping[str, bytes]
+#: The entries of a JSON object.
+_Json = Mapping[str, object]
 
 #: The verdict for an offer whose numbers, truth values and null stay text.
 AS_TEXT = "text"
 _IS_NO_TABLE = "ignores {}, because its field takes no table"
-_IS_TABLE = "passes {} in a table to a field whose type is none, so its validator decides what that means"
+_IS_TABLE = "passes {} to the validator of the field above it, as a table, although that field is not a model or a mapping"
+_REPLACES_TYPE = "reads {} as a string, although the value that it overrides in the JSON of its table has another type"
 _IS_COMPUTED = "ignores {}, because its field has init=False in a dataclass"
 _IS_OPTION = "ignores {}, because that name is an option of BaseSettings"
 _AFTER_DEFAULT = "passes {} to the model, where the default instance may take precedence over it"
@@ -140,7 +150,9 @@ class Document:
         self.content: object = None
         #: The keys that a declared field takes. The others are offered, by the key of their name in the model.
         self.used: set[str] = set()
-        self._used_as_extra: set[str] = set()
+        self.used_as_extra: set[str] = set()
+        #: The keys that have no effect because of another key, each with that other key.
+        self.hidden: dict[str, str] = {}
         self.offers: dict[str, Offer] = {}
         #: The names in the JSON of a key that are no declared field.
         self.offers_in_json: list[Offer] = []
@@ -148,9 +160,9 @@ class Document:
         self.members: list[Member] = []
         #: Sentences about keys that may be lost, with {} for the key.
         self.remarks: dict[str, str] = {}
-        #: The model that was read from each folder, and the folders of mappings.
+        #: The model that was read from each folder, and for the folder of each mapping how its entries were read.
         self.models: dict[str, Any] = {}
-        self.mappings: set[str] = set()
+        self.mappings: dict[str, Spelling] = {}
         #: What `second_tries` would change: texts, required models with the folders that they are in, and extra values.
         self.respellable: set[str] = set()
         self.left_missing: dict[str, str] = {}
@@ -162,6 +174,8 @@ class Document:
         self.only_text: set[str] = set()
         #: Keys whose meaning depends on a choice among models and mappings that the keys do not decide.
         self.undecided: set[str] = set()
+        #: The folders of the mappings that are declared as an `OrderedDict`.
+        self.ordered: set[str] = set()
         #: Keys that are needed because a default cannot provide their value again.
         self.needed: list[str] = []
         #: Keys that are not set, and whose value is an argument of the default instance of their model.
@@ -177,8 +191,12 @@ class Document:
 
     # --- keys ------------------------------------------------------------------------------------
 
-    def _value(self, spelling: Spelling, place: _Place, own: bytes | None, below: Values) -> object:
-        """Return the document of a field: its own key, and for models and mappings the keys below it, which take precedence."""
+    def _value(self, spelling: Spelling, place: _Place, own: bytes | None, below: Values, in_json: object = MISSING) -> object:
+        """Return the document of a field: its own key, and for models and mappings the keys below it, which take precedence.
+
+        `in_json` is what the JSON of an outer key has for the field. The field's own key replaces that value as a whole. The
+        keys below the field replace only parts of it.
+        """
         containers = spelling.containers or ([dict] if spelling.is_any else [])
         found = MISSING if own is None else spelling.read(own)
         if below and spelling.is_any and isinstance(found, str) and isinstance(table := decoded(found), dict):
@@ -186,8 +204,14 @@ class Document:
         if own is not None:
             self._note(spelling, place.key, own, found)
         if not below or not containers or not (found is MISSING or found is None or isinstance(found, dict)):
+            if below and own is not None:
+                self.hidden.update((f"{place.key}/{name}", place.key) for name in below)
             return found if found is MISSING else self._adjusted(spelling, place, found, is_in_json=False)
-        if own is not None:  # The own key replaces the default.
+        if found is None or found == {}:
+            self.hidden[place.key] = f"{place.key}/{next(iter(below))}"
+        if own is None and isinstance(in_json, dict):
+            found = in_json
+        if found is not MISSING:  # A value for the whole field replaces the default.
             place = place._replace(default=lambda: MISSING)
         folder, given = f"{place.key}/", found if isinstance(found, dict) else {}
         container = containers[0] if len(containers) == 1 else self._choose(containers, folder, below, place, given)
@@ -196,8 +220,9 @@ class Document:
         if len(containers) > 1 and is_pydantic(container) and isinstance(default := place.default(), container):
             # pydantic chooses among the models again, and needs the tag for that.
             for field in fields_of(container):
-                if get_origin(field.annotation) is Literal and document.keys().isdisjoint(field.names):
-                    document[field.names[0]] = getattr(default, field.attribute)
+                if get_origin(field.annotation) is Literal and field.names and not _is_set(field, document):
+                    document[field.key] = getattr(default, field.attribute)
+                    self.from_defaults.append(folder + field.key)
         if len(containers) > 1 and len(self.offers) > offers_count and (member := _of_pydantic(container, place)):
             offers = list(islice(reversed(self.offers), len(self.offers) - offers_count))
             has_rival = place.may_rename or any(map(may_rename, containers))
@@ -239,9 +264,9 @@ class Document:
             trial._choices = self._choices
             trial.content = trial._below(container, folder, values, place._replace(default=lambda: MISSING), given)
             trials.append((container, trial))
-        chosen, best = max(trials, key=lambda each: (len(each[1].used - each[1]._used_as_extra), len(each[1].used)))
-        declared, reading = best.used - best._used_as_extra, best._reading()
-        tied = [(container, trial) for container, trial in trials if trial.used - trial._used_as_extra == declared]
+        chosen, best = max(trials, key=lambda each: (len(each[1].used - each[1].used_as_extra), len(each[1].used)))
+        declared, reading = best.used - best.used_as_extra, best._reading()
+        tied = [(container, trial) for container, trial in trials if trial.used - trial.used_as_extra == declared]
         is_undecided = any(trial._reading() != reading for _, trial in tied)
         if is_undecided:  # A model that refuses the values must not decide how they are read.
             tied.sort(key=lambda each: each[1] is not best)
@@ -279,13 +304,17 @@ class Document:
         """Return the document of a model or a mapping from the keys in its folder. `given` is the JSON of its own key."""
         document = self._adjusted_entries(container, place, given)
         if has_fields(container):
-            return self._model(container, folder, values, place, document)
-        self._entries(self._knowledge.spelling(item_annotation(container)), folder, values, place, document)
+            return self._model(container, folder, values, place, document, given)
+        if is_class(class_of(container), OrderedDict):
+            self.ordered.add(folder)
+        self._entries(self._knowledge.spelling(item_annotation(container)), folder, values, place, document, given)
         return document
 
-    def _entries(self, spelling: Spelling, folder: str, values: Values, place: _Place, document: dict[str, object]) -> None:
+    def _entries(
+        self, spelling: Spelling, folder: str, values: Values, place: _Place, document: dict[str, object], given: _Json
+    ) -> None:
         """Add the entries of a mapping. A slash leads into an entry if that can be a model or mapping, or else is in its name."""
-        self.mappings.add(folder)
+        self.mappings[folder] = spelling
         groups: dict[str, dict[str, bytes]] = {}
         models = cache(lambda: _entries_with_model(spelling, values))
         for key, value in values.items():
@@ -298,16 +327,22 @@ class Document:
                 self.undecided.add(folder + key)
         tables = {name for name, item in document.items() if name and isinstance(item, dict)} if spelling.is_any else ()
         for name, below in groups.items():
-            item = self._value(spelling, _Place(folder + name, place.is_in_pydantic, place.may_rename), values.get(name), below)
+            entry = _Place(folder + name, place.is_in_pydantic, place.may_rename)
+            item = self._value(spelling, entry, values.get(name), below, given.get(name, MISSING))
             if item is MISSING:
                 continue
             # A name with slashes leads into a table that the JSON of the mapping has.
             table, path = document, name.split("/") if name.partition("/")[0] in tables and name not in document else [name]
             while len(path) > 1 and "/".join(path) not in table and isinstance(inner := table.setdefault(path[0], {}), dict):
                 table, path = inner, path[1:]
-            table["/".join(path)] = item
+            last = "/".join(path)
+            if spelling.is_any and isinstance(table.get(last), int | float | list | dict) and isinstance(item, str):
+                self.remarks[folder + name] = _REPLACES_TYPE
+            table[last] = item
 
-    def _model(self, model: Any, folder: str, values: Values, place: _Place, document: dict[str, object]) -> dict[str, object]:
+    def _model(
+        self, model: Any, folder: str, values: Values, place: _Place, document: dict[str, object], given: _Json
+    ) -> dict[str, object]:
         is_in_pydantic = place.is_in_pydantic or is_pydantic(model)
         if is_in_pydantic != place.is_in_pydantic or may_rename(model):
             place = place._replace(is_in_pydantic=is_in_pydantic, may_rename=place.may_rename or may_rename(model))
@@ -322,9 +357,13 @@ class Document:
         others, variants = values, self._knowledge.variants(model, values) if has_sources else {}
         if variants:
             fields = [field._replace(names=(*field.names, *variants.get(field.attribute, ()))) for field in fields]
-            names = {name for some in variants.values() for name in some}
+        # pydantic takes a table for an extra value unless an alias path finds something in it.
+        tables = [table for table in alias_tables(model) if any(_has_value(values, given, path) for path in table.paths)]
+        if variants or tables:
+            fields = [*tables, *fields]
+            names = {*(table.key for table in tables), *(name for some in variants.values() for name in some)}
             others = {key: value for key, value in values.items() if key.partition("/")[0] not in names}
-        offered = self._offer(model, folder, others, place, document)
+        offered = self._offer(model, folder, others, place, document, has_alias_table=bool(tables))
         may_be_renamed = bool(offered) and place.may_rename
         if has_sources:
             # Plain values come first, because a source may depend on them, for example to choose its file.
@@ -333,26 +372,18 @@ class Document:
                 lambda: collected(model, {name: each for name, each in document.items() if type(each) is not dict})
             )
         for field in fields:
-            spelling, first = self._knowledge.spelling(field.annotation), field.names[0]
+            spelling, first = self._knowledge.spelling(field.annotation), field.key
 
             def field_default(field: Field = field) -> object:
-                return getattr(default, field.attribute) if field.names[0] in arguments else self._knowledge.default(field)
+                return getattr(default, field.attribute) if field.key in arguments else self._knowledge.default(field)
 
             def environment(field: Field = field) -> list[Any]:
                 sources = (each for each in (*place.environment(), of_sources()) if isinstance(each, Mapping))
                 return [source[name] for source in sources for name in field.names if name in source]
 
             inner = _Place(folder + first, is_in_pydantic, place.may_rename, field_default, environment)
-            for name in field.names:
-                start = f"{name}/"
-                may_nest = spelling.containers or spelling.is_any
-                below = {key[len(start) :]: value for key, value in values.items() if key.startswith(start)} if may_nest else {}
-                if not below and name not in values:
-                    continue
-                item = self._value(spelling, inner._replace(key=folder + name), values.get(name), below)
-                if item is not MISSING:
-                    document[name] = item
-            if any(name in document for name in field.names):
+            self._fill(field, spelling, inner, folder, values, document, given)
+            if _is_set(field, document):
                 continue
             if first in arguments and not any(
                 name in each for each in place.environment() if isinstance(each, Mapping) for name in field.names
@@ -372,12 +403,57 @@ class Document:
                     self.left_missing[inner.key] = folder
                     continue
                 document[first] = self._below(spelling.kinds[0], f"{inner.key}/", {}, inner)  # Its fields may have defaults.
+        if has_alternative_names(model):
+            self._note_hidden_names(model, folder, values, document)
         return document
 
-    def _offer(self, model: Any, folder: str, values: Values, place: _Place, document: dict[str, object]) -> set[str]:
+    def _fill(
+        self,
+        field: Field,
+        spelling: Spelling,
+        place: _Place,
+        folder: str,
+        values: Values,
+        document: dict[str, object],
+        given: _Json,
+    ) -> None:
+        """Add the value of one field to the document of its model, if the field has keys under one of its names."""
+        may_nest = spelling.containers or spelling.is_any
+        is_filled = False
+        for name in field.names:
+            start = f"{name}/"
+            below = {key[len(start) :]: value for key, value in values.items() if key.startswith(start)} if may_nest else {}
+            if not below and name not in values:
+                continue
+            in_json = MISSING
+            if given and not is_filled:
+                # The JSON may use another name of the field, which the library might prefer to the key.
+                in_json = next((given[each] for each in field.names if each in given), MISSING)
+                for other in field.names:
+                    if other != name:
+                        document.pop(other, None)
+            own_place = place if name == field.key else place._replace(key=folder + name)
+            if (item := self._value(spelling, own_place, values.get(name), below, in_json)) is not MISSING:
+                document[name], is_filled = item, True
+
+    def _note_hidden_names(self, model: Any, folder: str, values: Values, document: _Json) -> None:
+        """Note the keys of each field that has values under several names. pydantic reads only the first name that it finds."""
+        read, hidden = set[str](), dict[str, str]()
+        for field in fields_of(model):
+            present = [key_of(path) for path in field.lookups if value_at(document, names_of(path)) is not MISSING]
+            read.update(present[:1])
+            hidden.update((name, present[0]) for name in present[1:])
+        for name in hidden.keys() - read:
+            keys = (key for key in values if key == name or key.startswith(f"{name}/"))
+            self.hidden.update((folder + key, folder + hidden[name]) for key in keys)
+
+    def _offer(
+        self, model: Any, folder: str, values: Values, place: _Place, document: dict[str, object], has_alias_table: bool
+    ) -> set[str]:
         """Add the keys of a folder that no declared field takes to its document. Return the names that they have there."""
         declared, starts = self._knowledge.names(model)
-        allows_extra = pydantic_config(model).get("extra") == "allow"
+        # Extra values are strings, except in a model that fills a field from a key with another name. See `Conversion`.
+        has_string_extras = pydantic_config(model).get("extra") == "allow" and not has_alias_table
         groups: dict[str, dict[str, bytes]] = {}
         extra: dict[str, bytes] = {}
         for key, value in values.items():
@@ -390,9 +466,9 @@ class Document:
                 self.remarks[folder + key] = verdict
             elif name in declared and not place.is_in_pydantic and not _has_attrs_class(model, name):
                 self.remarks[folder + key] = _IS_NO_TABLE  # It would be hraft that calls a class with it, and not msgspec.
-            elif allows_extra and name not in declared and folder + name not in self._second_tries:
+            elif has_string_extras and name not in declared and folder + name not in self._second_tries:
                 extra[key] = value
-                self._used_as_extra.add(folder + key)
+                self.used_as_extra.add(folder + key)
                 if place.may_rename:
                     self.extras.add(folder + name)
             elif name in declared or not forbids_unknown_fields(model):
@@ -402,10 +478,12 @@ class Document:
             if name in computed_names(model):
                 self.remarks[folder + key] = _IS_COMPUTED
         for name, group in groups.items():
-            offer = self.offers[folder + name] = Offer(model, document, name, folder + name, group, name in declared)
+            in_json = document.get(name, MISSING)
+            offer = Offer(model, document, name, folder + name, group, name in declared, in_json=in_json)
+            self.offers[folder + name] = offer
             offer.put(is_typed=folder + name not in self._verdicts)
-        if allows_extra:
-            self._entries(self._knowledge.spelling(Any), folder, extra, place, document)
+        if has_string_extras:
+            self._entries(self._knowledge.spelling(Any), folder, extra, place, document, {})
         return {*groups, *extra}
 
     # --- within the value of one key -------------------------------------------------------------
@@ -443,7 +521,8 @@ class Document:
         place = _Place(place.key, place.is_in_pydantic or is_pydantic(container))
         annotations, other = {}, Any
         if has_fields(container):
-            annotations = {name: field.annotation for field in fields_of(container) for name in field.names}
+            fields = (*alias_tables(container), *fields_of(container))
+            annotations = {name: field.annotation for field in fields for name in field.names}
             if pydantic_config(container).get("extra") != "allow":
                 unknown = (name for name in given if name not in self._knowledge.names(container)[0])
                 self.offers_in_json += [Offer(container, document, name, f"{place.key}/{name}", {}) for name in unknown]
@@ -452,6 +531,26 @@ class Document:
         for name, item in given.items():
             document[name] = self._adjusted(self._knowledge.spelling(annotations.get(name, other)), place, item)
         return document
+
+
+def _is_set(field: Field, document: _Json) -> bool:
+    """Return whether the document of a model has a value for a field, under a name or at an alias path."""
+    return any(name in document for name in field.names) or any(
+        value_at(document, names_of(path)) is not MISSING for path in field.paths
+    )
+
+
+def _has_value(values: Values, given: _Json, path: AliasPath) -> bool:
+    """Return whether a key, or the JSON of a key, has a value at an alias path."""
+    names = names_of(path)
+    key = "/".join(names)
+    if key in values or value_at(given, names) is not MISSING or any(each.startswith(f"{key}/") for each in values):
+        return True
+    for length in range(1, len(names)):
+        text = values.get("/".join(names[:length]), b"").decode(errors="replace")
+        if value_at(decoded(text.lstrip("\ufeff").strip()), names[length:]) is not MISSING:
+            return True
+    return False
 
 
 def _item_annotations(kind: Any, items_count: int) -> Sequence[Any]:

@@ -9,8 +9,9 @@ import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache
+from itertools import takewhile
 from types import UnionType
-from typing import Annotated, Any, Final, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Final, NamedTuple, TypedDict, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -18,17 +19,37 @@ import msgspec
 MISSING: Any = object()
 _MODELS_COUNT = 1024
 
+AliasPath = tuple[str | int, ...]
+
 
 class Field(NamedTuple):
     """A field that documents can fill."""
 
-    #: What it may be called in documents. The first name is the usual one.
+    #: What it may be called in documents. The first name is the usual one. A field that has only `paths` has no name.
     names: tuple[str, ...]
     annotation: Any
     is_required: bool
     attribute: str
     default: object = MISSING
     default_factory: Callable[..., object] | None = None
+    #: For each `AliasPath` of the field, the names and list indexes that lead to its value.
+    paths: tuple[AliasPath, ...] = ()
+    #: For a field of pydantic, its names and its paths in the order in which pydantic tries them.
+    lookups: tuple[AliasPath, ...] = ()
+
+    @property
+    def key(self) -> str:
+        """The usual name of the field's key, without the folder of its model."""
+        return self.names[0] if self.names else key_of(self.paths[0])
+
+
+def names_of(path: AliasPath) -> tuple[str, ...]:
+    """Return an alias path up to its first list index. A list is stored in one key, so its items have no keys."""
+    return tuple(map(str, takewhile(lambda part: isinstance(part, str), path)))
+
+
+def key_of(path: AliasPath) -> str:
+    return "/".join(names_of(path))
 
 
 def is_class(kind: Any, base: Any) -> bool:
@@ -179,15 +200,55 @@ def _field(info: Any, name: str, annotation: Any, is_required: bool, none: objec
 
 def _pydantic_field(model: Any, name: str, info: Any) -> Field:
     choices = getattr(info.validation_alias, "choices", [info.validation_alias or info.alias or name])
-    paths = [getattr(each, "path", [each]) for each in choices]
-    aliases = [path[0] for path in paths if len(path) == 1]
     config = pydantic_config(model)
-    by_name = [name] if config.get("validate_by_name", config.get("populate_by_name")) else []
-    names = tuple(dict.fromkeys((*(aliases if config.get("validate_by_alias", True) else ()), *by_name))) or (name,)
+    all_paths = [tuple(getattr(each, "path", [each])) for each in choices] if config.get("validate_by_alias", True) else []
+    aliases = [path[0] for path in all_paths if len(path) == 1]
+    paths = tuple(path for path in all_paths if len(path) > 1)
+    by_name = [name] if config.get("validate_by_name", config.get("populate_by_name")) or not all_paths else []
+    names = tuple(dict.fromkeys((*aliases, *by_name)))
     is_text = any(type(each).__name__ == "Json" for each in info.metadata)  # pydantic wants to parse it.
     default = MISSING if info.is_required() or info.default_factory else info.default
-    is_required = info.is_required() and len(aliases) == len(paths)  # An AliasPath may provide the value.
-    return Field(names, str if is_text else info.annotation, is_required, name, default, info.default_factory)
+    is_required = info.is_required() and not paths  # An AliasPath may provide the value.
+    lookups = tuple(dict.fromkeys((*all_paths, *((each,) for each in by_name))))
+    return Field(names, str if is_text else info.annotation, is_required, name, default, info.default_factory, paths, lookups)
+
+
+@lru_cache(_MODELS_COUNT)
+def has_alternative_names(model: Any) -> bool:
+    return any(len(field.lookups) > 1 for field in fields_of(model))
+
+
+@lru_cache(_MODELS_COUNT)
+def alias_tables(model: Any) -> tuple[Field, ...]:
+    """Return an invented field for each name with which the alias paths of a model begin, unless a real field has that name.
+
+    For `wait: timedelta` with `AliasPath("db", "timeout")`, that is a field `db`, whose annotation is a TypedDict with the field
+    `timeout: timedelta`. So the key `db/timeout` is read by its declared type, exactly as in a nested model.
+    """
+    declared = {name for field in fields_of(model) for name in field.names}
+    tables: dict[str, list[tuple[AliasPath, Any]]] = {}
+    for field in fields_of(model):
+        for path in field.paths:
+            if path[0] not in declared:
+                tables.setdefault(str(path[0]), []).append((path, field.annotation))
+    return tuple(
+        Field((name,), _annotation_along(leaves, 1), False, name, paths=tuple(path for path, _ in leaves))
+        for name, leaves in tables.items()
+    )
+
+
+def _annotation_along(leaves: list[tuple[AliasPath, Any]], depth: int) -> Any:
+    """Return the annotation of the place to which the first `depth` parts of these alias paths lead."""
+    parts: dict[str | int, list[tuple[AliasPath, Any]]] = {}
+    for path, annotation in leaves:
+        if len(path) == depth:
+            return annotation
+        parts.setdefault(path[depth], []).append((path, annotation))
+    annotations = {part: _annotation_along(inner, depth + 1) for part, inner in parts.items()}
+    if any(isinstance(part, int) for part in parts):
+        first, *others = annotations.values()
+        return list[first] if all(each == first for each in others) else list  # type: ignore[valid-type]
+    return TypedDict("AliasTable", annotations, total=False)  # type: ignore[operator]
 
 
 @lru_cache(_MODELS_COUNT)
@@ -331,16 +392,17 @@ def as_pydantic(model: Any) -> Any:
 
 def _validated(model: Any, document: object) -> Any:
     """Convert with pydantic. Values are text, so even a strict model has to convert them."""
-    document = _copied(document)  # Validators change their argument, and a document may be converted again.
+    document = copied(document)  # Validators change their argument, and a document may be converted again.
     if is_settings(model) and not model.__pydantic_custom_init__ and isinstance(document, dict):
         return model(**document)  # In pydantic-settings 2.6.0, validation alone asks no source.
     return model.__pydantic_validator__.validate_python(document, strict=False)
 
 
-def _copied(document: Any) -> Any:
+def copied(document: Any) -> Any:
+    """Return a copy of all tables and lists of a document."""
     if type(document) is dict:
-        return {name: _copied(item) if type(item) in (dict, list) else item for name, item in document.items()}
-    return [_copied(item) for item in document] if type(document) is list else document
+        return {name: copied(item) if type(item) in (dict, list) else item for name, item in document.items()}
+    return [copied(item) for item in document] if type(document) is list else document
 
 
 # --- defaults ---------------------------------------------------------------------------------------
@@ -363,7 +425,7 @@ def arguments_of(instance: Any, model: Any) -> dict[str, object]:
 
     def differing(given: list[Field]) -> list[Field]:
         document = {} if is_pydantic(model) else OwnDocument(model)
-        document.update({field.names[0]: getattr(instance, field.attribute) for field in given})
+        document.update({field.key: getattr(instance, field.attribute) for field in given})
         try:
             made = convert(model, document)
             return [field for field in fields if not is_same(getattr(made, field.attribute), getattr(instance, field.attribute))]
@@ -381,4 +443,4 @@ def arguments_of(instance: Any, model: Any) -> dict[str, object]:
             and all(each in wrong for each in remaining)
         ):
             given, wrong = (fewer, remaining) if field not in remaining else (given, wrong)
-    return {field.names[0]: MISSING if field in wrong else getattr(instance, field.attribute) for field in given}
+    return {field.key: MISSING if field in wrong else getattr(instance, field.attribute) for field in given}

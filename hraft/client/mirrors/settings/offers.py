@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from hraft.client.mirrors.settings.models import MISSING
+from hraft.client.mirrors.settings.models import MISSING, copied
 from hraft.client.mirrors.settings.paths import value_at
 
 _SCALAR = re.compile(r"true|false|null|-?[0-9][-+.0-9e]{0,30}")
@@ -28,6 +28,8 @@ class Offer(NamedTuple):
     is_field: bool = False
     #: For a part of another offer, the names that lead to `table`.
     within: tuple[str, ...] = ()
+    #: What the JSON of an outer key has for `name`. The keys override single values of it.
+    in_json: object = MISSING
 
     @property
     def keys(self) -> list[str]:
@@ -61,6 +63,8 @@ class Offer(NamedTuple):
         if len(self.values) == 1 and "" in self.values:
             self.table[self.name] = _guessed(self.values[""], is_typed)
             return
+        if isinstance(self.in_json, dict):
+            self.table[self.name] = copied(self.in_json)
         for rest in sorted(self.values):
             table, (*path, last) = self.table, (self.name, *rest.split("/")[1:])
             for name in path:

@@ -2,17 +2,24 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Collection, Iterable, Iterator, Mapping
-from difflib import get_close_matches
-from functools import lru_cache
-from itertools import islice
+from collections.abc import Collection, Mapping
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from hraft.client.drivers.forks import delaying_forks
 from hraft.client.errors import InvalidSettings
 from hraft.client.mirrors.settings.conversion import Conversion
-from hraft.client.mirrors.settings.documents import Document, Knowledge, Values
+from hraft.client.mirrors.settings.coordination_keys import coordination_keys
+from hraft.client.mirrors.settings.documents import Knowledge, Values
+from hraft.client.mirrors.settings.ignored_keys import (
+    IgnoredKeys,
+    extra_offers,
+    is_reading_unknown,
+    most_similar,
+    normalized,
+    read_offers,
+    suggested_key,
+    unused_keys,
+)
 from hraft.client.mirrors.settings.models import (
     MISSING,
     check_supported,
@@ -21,21 +28,19 @@ from hraft.client.mirrors.settings.models import (
     has_fields,
     is_same,
     item_annotation,
-    may_rename,
     pydantic_config,
 )
-from hraft.client.mirrors.settings.paths import Path, field_at, folders_of, replaced, value_at
+from hraft.client.mirrors.settings.paths import Path, field_at, replaced, value_at
 from hraft.client.mirrors.settings.reasons import IS_MISSING, KeyIndex, Mismatch
 from hraft.client.mirrors.settings.sources import ignores_arguments
 
 Model = TypeVar("Model")
 
-#: How similar the name of a key must be to that of a field for a warning of a mirror, and for a suggestion.
-_MISTAKE_RATIO, _SUGGESTION_RATIO = 0.8, 0.6
+#: How similar the name of a variable must be to the name of a field to count as a typing error, from 0 to 1.
+_MISTAKE_RATIO = 0.8
 USE_INIT_SETTINGS = "let its settings_customise_sources return init_settings, too"
 _IS_NULL = "its field does not allow None; write a string, or leave the key out"
-#: After one change, the most warnings about keys, and the most names that are compared with those of fields.
-WARNINGS_COUNT, _COMPARED_COUNT = 20, 200
+_MAY_BE_CHECKPOINT = "reads {} as an entry of its mapping; if a job has written that key, give the job another name"
 
 
 class Findings(NamedTuple):
@@ -49,12 +54,17 @@ class Findings(NamedTuple):
     doubts: dict[str, str]
     #: The folders, with their slash, that were read as a mapping and not as a model.
     mappings: set[str]
+    #: The keys that have no effect because of another key, each with that other key.
+    hidden: dict[str, str]
+    #: How the keys were read. Its names are without the prefix.
+    conversion: Conversion
 
 
 class SettingsReader(Generic[Model]):
     """Reads the keys with a prefix as `model`. Raises TypeError unless that is a dataclass, a Struct or a pydantic model.
 
-    The arguments of its methods have the names of keys without the prefix.
+    The arguments of its methods have the names of keys without the prefix. `leases` has the lease of each key that has one. The
+    results depend only on the keys, and not on their order.
     """
 
     def __init__(self, model: type[Model], prefix: str) -> None:
@@ -62,47 +72,54 @@ class SettingsReader(Generic[Model]):
         self.model = model
         self._prefix = prefix
         self._knowledge = Knowledge()
-        self._ignored: set[str] = set()
-        self._remarks: dict[str, str] = {}
+        self._ignored_keys = IgnoredKeys(prefix)
         self._tried_models: set[Any] = set()
-        self._has_warned_of_prefix = False
         #: Sentences for the log about keys that were ignored for the first time. The caller removes them.
         self.warnings: list[str] = []
 
-    def read(self, values: Values, changed: Collection[str]) -> Model | InvalidSettings:
+    def read(self, values: Values, changed: Collection[str], leases: Mapping[str, int] = {}) -> Model | InvalidSettings:
         """Return the instance, or why there is none. `changed` are the names that are suspect if the reason names no field."""
         with delaying_forks():  # The checks of a model may import modules.
-            conversion = Conversion(self.model, self._knowledge, values)
-            self._warn(conversion, values)
-            wrong = conversion.wrong
-            return self._error(conversion, wrong[0], KeyIndex(values), changed) if wrong else conversion.instance
+            conversion, settings = self._convert(values, leases)
+            self._warn(conversion, settings)
+            if not conversion.wrong:
+                return conversion.instance  # type: ignore[no-any-return]
+            suspects = [name for name in changed if name in settings or name not in values]
+            return self._error(conversion, conversion.wrong[0], KeyIndex(settings), suspects)
 
-    def check(self, values: Values, strings: Collection[str] = (), non_strings: Collection[str] = ()) -> Findings:
+    def _convert(self, values: Values, leases: Mapping[str, int] = {}) -> tuple[Conversion, Values]:
+        """Give the model all keys in byte order, except for those of locks, elections and jobs. Also return the given keys."""
+        omitted, checkpoints = coordination_keys(self.model, self._knowledge, self._prefix, values, leases)
+        settings = {name: values[name] for name in _in_byte_order(values) if name not in omitted}
+        conversion = Conversion(self.model, self._knowledge, settings)
+        conversion.document.remarks.update(dict.fromkeys(checkpoints, _MAY_BE_CHECKPOINT))
+        return conversion, settings
+
+    def check(
+        self, values: Values, strings: Collection[str] = (), non_strings: Collection[str] = (), leases: Mapping[str, int] = {}
+    ) -> Findings:
         """Return all that is wrong with these keys. `strings` and `non_strings` say what they were in a file that has types."""
-        conversion = Conversion(self.model, self._knowledge, values)
-        document, wrong = conversion.document, conversion.wrong
-        read = conversion.read_among([*document.offers.values(), *document.offers_in_json], is_thorough=True)
-        leaves = [leaf for offer in read for leaf in offer.leaves()]
-        unread = {leaf.key for leaf in leaves}.difference(leaf.key for leaf in conversion.read_among(leaves, is_thorough=True))
+        conversion, settings = self._convert(values, leases)
+        document, wrong = conversion.document, list(conversion.wrong)
+        read, unread = read_offers(conversion, [*document.offers.values(), *document.offers_in_json], is_thorough=True)
         offered_text = {key for offer in read for key in set(offer.keys).difference(offer.typed_keys())} - unread
         became_text = sorted(document.only_text.union(offered_text).intersection(non_strings))
         wrong += [Mismatch((name,), _IS_NULL) for name in became_text if values[name] == b"null"]
         errors: dict[tuple[str, ...], InvalidSettings] = {}
-        index = KeyIndex(values)
+        index = KeyIndex(settings)
         for mismatch in wrong:
             error = self._error(conversion, mismatch, index)
             errors.setdefault(error.keys, error)
-        read += (offer for offer in document.offers.values() if pydantic_config(offer.model).get("extra") == "allow")
-        ignored = self._unused(document, values).difference(*(offer.keys for offer in read)) | unread
-        unknown = {name: _nearest(document, name, _SUGGESTION_RATIO) for name in ignored}
+        read += extra_offers(document.offers.values())
+        ignored = unused_keys(document, values).difference(document.hidden, *(offer.keys for offer in read)) | unread
+        unknown = {name: suggested_key(document, name) for name in ignored}
         read_places = {offer.key for offer in read}
         for offer in document.offers_in_json:
             if offer.key not in read_places:
-                nearest = _most_similar(offer.name, offer.model, _SUGGESTION_RATIO)
+                nearest = most_similar(offer.name, offer.model)
                 unknown[offer.key] = nearest and offer.key.removesuffix(offer.name) + nearest
-        # Only an instance shows what a validator has read.
-        if conversion.wrong and any(map(may_rename, document.models.values())):
-            unknown = {name: nearest for name, nearest in unknown.items() if nearest is not None}
+        if is_reading_unknown(conversion):
+            unknown = {}
         not_text = document.not_kept_as_text.union(*(offer.typed_keys() for offer in read))
         doubts = {
             **{name: "it is not a string in the file, but is read as text" for name in became_text if values[name] != b"null"},
@@ -114,7 +131,9 @@ class SettingsReader(Generic[Model]):
             list(errors.values()),
             {self._prefix + name: nearest and self._prefix + nearest for name, nearest in sorted(unknown.items())},
             {self._prefix + name: doubt for name, doubt in sorted(doubts.items())},
-            {self._prefix + folder for folder in document.mappings - document.models.keys()},
+            {self._prefix + folder for folder in document.mappings.keys() - document.models.keys()},
+            {self._prefix + name: self._prefix + other for name, other in sorted(document.hidden.items())},
+            conversion,
         )
 
     def differences(self, values: Values, expected: Mapping[Path, object]) -> list[Path]:
@@ -122,7 +141,7 @@ class SettingsReader(Generic[Model]):
 
         The result includes the fields beside them that the keys leave as a default instance has them.
         """
-        conversion = Conversion(self.model, self._knowledge, values)
+        conversion, _ = self._convert(values)
         document, instance = conversion.document, conversion.instance
         folders = {path[:length] for path in expected for length in range(len(path))}
         beside = {path: MISSING for key in document.from_defaults if (path := tuple(key.split("/")))[:-1] in folders}
@@ -143,7 +162,7 @@ class SettingsReader(Generic[Model]):
 
     def nearest_field(self, name: str) -> str | None:
         """Return the field of the model of which a name looks like a misspelling."""
-        return _most_similar(name, self.model, _MISTAKE_RATIO)
+        return most_similar(name, self.model, _MISTAKE_RATIO)
 
     def key_for_variable(self, variable: str) -> str:
         """Return the name of the key for a variable that no source of the model reads: db/host for DB__HOST."""
@@ -152,10 +171,10 @@ class SettingsReader(Generic[Model]):
         names, containers = [], self._knowledge.spelling(self.model).containers
         for part in parts:
             fields = [field for kind in containers if has_fields(kind) for field in fields_of(kind)]
-            known = {_plain(field.attribute): (field.names[0], field.annotation) for field in fields}
-            known |= {_plain(name): (name, field.annotation) for field in fields for name in field.names}
+            known = {normalized(field.attribute): (field.key, field.annotation) for field in fields}
+            known |= {normalized(name): (name, field.annotation) for field in fields for name in field.names}
             other = next((item_annotation(kind) for kind in containers if not has_fields(kind)), Any)
-            name, annotation = known.get(_plain(part), (part.lower(), other))
+            name, annotation = known.get(normalized(part), (part.lower(), other))
             names.append(name)
             containers = self._knowledge.spelling(annotation).containers
         return "/".join(names)
@@ -171,87 +190,19 @@ class SettingsReader(Generic[Model]):
             reason = index.without_values(reason, {*suspects, *_suspects(mismatch, index)})
         return InvalidSettings(tuple(self._prefix + name for name in suspects), reason)
 
-    # --- ignored keys ----------------------------------------------------------------------------
-
-    @staticmethod
-    def _unused(document: Document, values: Values) -> set[str]:
-        """Return the keys that no declared field takes, except for the empty keys that Consul has for folders."""
-        return {name for name in values.keys() - document.used if values[name] or (name and not name.endswith("/"))}
-
     def _warn(self, conversion: Conversion, values: Values) -> None:
         """Add the warnings that are new."""
-        document = conversion.document
-        for model in set(document.models.values()) - self._tried_models:
+        for model in set(conversion.document.models.values()) - self._tried_models:
             self._tried_models.add(model)
             if ignores_arguments(model):
                 self.warnings.append(f"has no effect on {model.__name__}, which ignores all keys; {USE_INIT_SETTINGS}")
-        remarks = {name: remark for name, remark in document.remarks.items() if self._remarks.get(name) != remark}
-        self.warnings += [remarks[name].format(repr(self._prefix + name)) for name in sorted(remarks)[:WARNINGS_COUNT]]
-        self._remarks = document.remarks
-        ignored = self._unused(document, values)
-        mistakes = dict(islice(self._mistakes(document, sorted(ignored - self._ignored - remarks.keys())), WARNINGS_COUNT))
-        self._ignored = ignored
-        places = {place for name in mistakes for place in (name, *(folder[:-1] for folder in folders_of(name)))}
-        read = conversion.read_among(document.offers[place] for place in sorted(places) if place in document.offers)
-        read_keys = {key for offer in read for key in offer.keys}
-        self.warnings += [warning for name, warning in mistakes.items() if name not in read_keys]
-
-    def _mistakes(self, document: Document, names: Iterable[str]) -> Iterator[tuple[str, str]]:
-        """Return the keys that look like mistakes, each with a sentence."""
-        compared: set[tuple[int, str]] = set()
-        contested = {f"{member.key}/" for member in document.members if member.has_rival}
-        for name in names:
-            key, folders = self._prefix + name, folders_of(name)
-            if name.startswith("/") and self._prefix and not self._prefix.endswith("/"):
-                if not self._has_warned_of_prefix:
-                    self._has_warned_of_prefix = True
-                    yield name, f"ignores {key!r}; did you mean the prefix {self._prefix + '/'!r}?"
-                continue
-            folder = next((each for each in folders if each in document.models or each in document.mappings), "")
-            model, rest = document.models.get(folder), name[len(folder) :]
-            if model is not None and len(compared) < _COMPARED_COUNT:
-                compared.add((id(model), rest))
-            if (id(model), rest) in compared and (nearest := _meant(rest, model, _MISTAKE_RATIO)) is not None:
-                yield name, f"ignores {key!r}; did you mean {self._prefix + folder + nearest!r}?"
-            elif model is None or ("/" in rest and _is_entry(document, folder)):
-                yield name, f"ignores {key!r}; if the name of an entry has a slash, import the file again"
-            elif not contested.isdisjoint(folders):
-                yield name, f"ignores {key!r} with the model of the union that it has chosen"
+        self.warnings += self._ignored_keys.new_warnings(conversion, values)
 
 
-def _is_entry(document: Document, folder: str) -> bool:
-    """Return whether a folder is an entry of a mapping, and not a field of a model."""
-    outer = folders_of(folder[:-1])[0]
-    return outer in document.mappings and outer not in document.models
-
-
-def _nearest(document: Document, name: str, ratio: float) -> str | None:
-    """Return the key that may be meant by one that is ignored."""
-    folder = next((folder for folder in folders_of(name) if folder in document.models), None)
-    meant = None if folder is None else _meant(name[len(folder) :], document.models[folder], ratio)
-    return meant and f"{folder}{meant}"
-
-
-@lru_cache(_COMPARED_COUNT)
-def _meant(name: str, model: Any, ratio: float) -> str | None:
-    first, slash, last = re.sub(r"__|\.", "/", name).partition("/")
-    if (nearest := _most_similar(name, model, ratio)) is not None and nearest != first:
-        return nearest
-    nearest = _most_similar(first, model, ratio) if slash else None
-    meant = None if nearest is None else f"{nearest}/{last.lower() if name.isupper() else last}"
-    return None if meant == name else meant
-
-
-def _plain(name: str) -> str:
-    return name.lower().replace("-", "").replace("_", "")
-
-
-def _most_similar(name: str, model: Any, ratio: float) -> str | None:
-    by_plain: Mapping[str, str] = {_plain(each): each for field in fields_of(model) for each in reversed(field.names)}
-    plain = _plain(name.strip())
-    # Two letters in the wrong order leave little of a short name.
-    swapped = (each for each in by_plain if len(each) > 3 and sorted(each) == sorted(plain))
-    return next((by_plain[each] for each in (*get_close_matches(plain, by_plain, 1, ratio), *swapped)), None)
+def _in_byte_order(names: Collection[str]) -> list[str]:
+    if all(map(str.isascii, names)):
+        return sorted(names)
+    return sorted(names, key=lambda name: name.encode("utf-8", "surrogateescape"))
 
 
 def _suspects(mismatch: Mismatch, index: KeyIndex, changed: Collection[str] | None = None) -> list[str]:

@@ -49,6 +49,7 @@ class Spelling:
         self.choices = [choice for kind in self.kinds for choice in choices_of(kind)]
         self._is_bytes = any(is_class(kind, bytes | bytearray) for kind in self.kinds)
         self._is_text = self.is_any or str in self.kinds
+        self._is_pattern = any((get_origin(kind) or kind) is re.Pattern for kind in self.kinds)
         self._is_optional = NoneType in self.kinds
         self._scalars = [*self.kinds, *map(type, self.choices)]
         others = [kind for kind in self.kinds if kind is not NoneType and not choices_of(kind)]
@@ -77,11 +78,13 @@ class Spelling:
             return found if (self.lists if isinstance(found, list) else isinstance(found, dict) and self.containers) else text
         if text in self.choices:
             return text
-        text = text.lstrip("\ufeff").strip()
+        whole_text, text = text, text.lstrip("\ufeff").strip()
         if text in self.choices:
             return text
         if self._is_optional and text.lower() in ("", "null", "none"):
             return None
+        if self._is_pattern and self.is_only_text:  # Spaces and brackets are a part of a regular expression.
+            return whole_text.lstrip("\ufeff").rstrip("\r\n")
         for number in (int, float):
             if number in self._scalars:
                 with suppress(ValueError):

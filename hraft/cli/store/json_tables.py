@@ -1,12 +1,13 @@
-"""Tables without types, such as a `dict[str, Any]`, in `hraft import --model`.
+"""The tables that `hraft import --model` stores as JSON in one key, because separate keys would lose something.
 
-A mirror reads their entries as text if each has a key, but keeps the types of a JSON object in one key. Trials with the reader
-of the model show which tables these are. Nested models keep their keys, because JSON would replace their default instance.
+A mirror reads the entries of a table without types, such as a `dict[str, Any]`, as text if each has a key, and it reads separate
+keys in byte order. A JSON object keeps both the types and the order. Nested models keep their keys, because JSON would replace
+their default instance.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from datetime import date, time
 from functools import reduce
@@ -16,13 +17,8 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 import msgspec
 
 from hraft import limits
-from hraft.cli.store.bulk_write import batches
 from hraft.cli.store.key_files.entries import Warn, quoted
-from hraft.cli.store.key_files.nested import NonString, Typed, finite, listed
-from hraft.client.client import Client
-from hraft.client.errors import Forbidden
-from hraft.client.results import TxnDone
-from hraft.client.transactions import Compare, Put, Txn
+from hraft.cli.store.key_files.nested import NonString, Typed, finite, json_of
 
 if TYPE_CHECKING:
     from hraft.client.mirrors.settings.reader import Findings
@@ -66,6 +62,15 @@ def with_whole_tables(values: Mapping[bytes, bytes], prefix: bytes, trial: _Tria
     return result
 
 
+def with_tables_at(values: Mapping[bytes, bytes], prefix: bytes, paths: Collection[_Path]) -> dict[bytes, bytes]:
+    """Return the keys of a file with a `Table` at each of these paths, unless the table is too large for one key."""
+    result = dict(values)
+    for depth in sorted(set(map(len, paths)), reverse=True):
+        keys = {prefix + "/".join(path).encode(): path for path in sorted(paths) if len(path) == depth}
+        result = _replaced(result, _tables(result, keys))
+    return result
+
+
 def _keys(names: Collection[str]) -> set[bytes]:
     return {name.encode("utf-8", "surrogateescape") for name in names}
 
@@ -75,6 +80,7 @@ def _refused(findings: Findings) -> set[bytes]:
 
 
 def _replaced(values: Mapping[bytes, bytes], tables: Mapping[bytes, Table]) -> dict[bytes, bytes]:
+    """Return the keys of a file with these tables in place of the keys of their entries."""
     replaced_keys = {key for table in tables.values() for key in table.replaced_keys}
     return {**{key: value for key, value in values.items() if key not in replaced_keys}, **tables}
 
@@ -88,13 +94,15 @@ def _tables(values: Mapping[bytes, bytes], paths: Mapping[bytes, _Path]) -> dict
             members[value.path[:depth]][key] = value
     tables = {}
     for key, path in paths.items():
+        if not members[path]:  # The table is within the JSON of another key.
+            continue
         replaced_keys = set(members[path])
         for value in members[path].values():
             if isinstance(value, Table):
                 replaced_keys |= value.replaced_keys
         root = next(iter(members[path].values())).root
         document = finite(reduce(getitem, path[1:], root), warn=lambda: None)  # The check of the model warns.
-        table = Table(msgspec.json.encode(_with_times_as_text(document)))
+        table = Table(json_of(_with_times_as_text(document)))
         table.path, table.root, table.replaced_keys = path, root, frozenset(replaced_keys - {key})
         is_taken = key in values and key not in members[path]  # The file also has a name with slashes for this key.
         if not is_taken and len(table) <= limits.REQUEST_BODY_BYTES:
@@ -148,24 +156,3 @@ def warn_of_hidden_entries(values: Mapping[bytes, bytes], kept: Collection[bytes
             key = key.rpartition(b"/")[0]
     for key in sorted(entries.intersection(kept)):
         warn(f"{quoted(key)} stays in the store, and takes precedence over the entry of the file; `hraft del` deletes it")
-
-
-async def warn_of_keys_in_tables(client: Client, values: Mapping[bytes, bytes], prefix: bytes, warn: Warn) -> None:
-    """Warn of the keys below a key with the prefix that stays in the store, and has a JSON object with entries."""
-
-    def keys_above(key: bytes) -> Iterator[bytes]:
-        while (key := key.rpartition(b"/")[0]) and key.startswith(prefix):
-            yield key
-
-    tables = set()
-    for batch in batches([Put(key, b"") for key in sorted({each for key in values for each in keys_above(key)} - values.keys())]):
-        # A brace before a quote or white space. Comparing spares the transfer of the values.
-        questions = [Txn([Compare(put.key).value > b"{", Compare(put.key).value < b"{#"]) for put in batch]
-        with suppress(Forbidden):  # A user may have only the keys below.
-            results = (await client.txn(then=questions)).results
-            tables |= {put.key for put, done in zip(batch, results, strict=True) if isinstance(done, TxnDone) and done.succeeded}
-    if below := {key: value for key, value in values.items() if not tables.isdisjoint(keys_above(key))}:
-        warn(
-            f"keys are below a table that the store has as JSON: {listed(below)}; "
-            "they take precedence over its entries, and are text in a field without a type; --model updates the table"
-        )

@@ -83,7 +83,7 @@ def test_a_key_that_hides_an_entry_stays_with_a_warning(node):
 def test_other_tables_keep_their_keys(node):
     database = {"host": "a", "anything": 1, "options": {"size": 1}}
     file = {"options": {"a": "b"}, "labels": {"a": 1}, "databases": {"main": database}, "anything": {"a": True}}
-    warnings = [line.split("'")[1] for line in node.imports(file, *WITH_MODEL)[0].stderr.splitlines() if "warning" in line]
+    warnings = re.findall("warning: '(.*?)'", node.imports(file, *WITH_MODEL)[0].stderr)
     assert ["p/anything/a", "p/databases/main/anything", "p/labels/a"] == warnings
     assert {*warnings, "p/options/a", "p/databases/main/host", "p/databases/main/options"} == node.values("p/").keys()
 
@@ -156,7 +156,9 @@ def test_keys_below_a_stored_table_get_a_warning_without_a_model(node, tmp_path)
     (file := tmp_path / "a.yaml").write_text("empty: {a: 1}\ntext: {a: 1}\noptions:\n  tls:\n    verify: 1\n  size: 2")
     for words, count in (["--dry-run"], 1), ([], 1), (["--prune"], 0):
         stderr = run(node, "import", str(file), "--prefix", "p/", *words)[0].stderr
-        assert count == stderr.count("warning") == stderr.count(": 'p/options/tls/verify' (line 5), 'p/options/size' (line 6);")
+        assert 2 * count == stderr.count("warning")
+        assert count == stderr.count(": 'p/options/tls/verify' (line 5), 'p/options/size' (line 6);")
+        assert count == stderr.count("'p/text' stays in the store, so a model ignores 'p/text/a' (line 2)")
 
 
 def test_a_file_that_has_the_key_of_a_table_gets_no_warning(node):

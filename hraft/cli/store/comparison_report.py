@@ -1,0 +1,113 @@
+"""Words the result of a `Comparison` for `hraft import --model`. No message contains a value, because it may be a secret."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import Final
+
+from hraft.cli.store.file_comparison import ChangedInput, Comparison, Places, folder_of
+from hraft.cli.store.key_files.nested import Typed, has_timestamp
+from hraft.client.mirrors.settings.documents import Document
+from hraft.client.mirrors.settings.models import MISSING
+from hraft.client.mirrors.settings.paths import Path, value_at
+
+_LISTED_COUNT: Final = 20
+_IS_FROM_DEFAULT: Final = (
+    "it is not in the file, and keeps the value that the default instance of its model has; "
+    "the model's library alone would not use that instance"
+)
+_IS_NOT_BASE64: Final = "it is read as the bytes themselves; msgspec alone would decode it as base64"
+
+
+class ComparisonReport:
+    """`values` are the keys of the file, `parsed` is its document, and `document` is what a mirror makes of these keys.
+
+    The names in `values` are without the prefix. The keys in results have the prefix.
+    """
+
+    def __init__(
+        self, comparison: Comparison, prefix: str, values: Mapping[str, bytes], parsed: object, document: Document
+    ) -> None:
+        self._comparison, self._prefix, self._values = comparison, prefix, values
+        self._parsed, self._document = parsed, document
+
+    def errors(self) -> dict[str, str]:
+        """Return the keys that would give the model a wrong value, each with the reason."""
+        reasons: dict[str, str] = {}
+        for path, causes in self._comparison.wrong.items():
+            field = self._field(path)
+            if not causes:
+                reasons[field] = "its value would differ from the file; a validator may depend on the order of the file's names"
+            for cause in causes:
+                key = self._key(cause.path)
+                subject = "its value" if f"{field}/".startswith(f"{key}/") else f"the value of {field!r}"
+                reasons.setdefault(key, f"{subject} would differ from the file, because {self._inputs(cause)}")
+        return reasons
+
+    def changed_inputs(self) -> dict[str, str]:
+        """Return for each key that may have caused an error how its input differs from the file."""
+        causes = (cause for causes in self._comparison.wrong.values() for cause in causes)
+        return {self._key(cause.path): self._inputs(cause) for cause in causes}
+
+    def warnings(self, doubts: Mapping[str, str], from_defaults: Collection[str]) -> Iterator[tuple[str, str]]:
+        """Return the documented differences that have an effect, each with its key. `doubts` are those of the reader."""
+        comparison = self._comparison
+        documented = {
+            **{self._prefix + name: _IS_FROM_DEFAULT for name in from_defaults},
+            **{self._prefix + name: _IS_NOT_BASE64 for name in comparison.bytes_keys},
+            **doubts,
+        }
+        paths = {key: tuple(key.removeprefix(self._prefix).split("/")) for key in documented}
+        causes = Places(paths.values())
+        differing = [_split(path) for path in comparison.differing - comparison.wrong.keys()]
+        # A field that a validator computes can depend on any other field.
+        has_computed_field = any(not causes.overlapping(path) for path in differing)
+        effects = Places([*differing, *map(_split, comparison.varying)])
+        for key, text in documented.items():
+            if has_computed_field or effects.overlapping(paths[key]) or (key in doubts and not self._was_compared(key)):
+                yield key, text
+        for cause in comparison.uncompared:
+            text = f"could not compare it with the file, because each instance has another value there; {self._inputs(cause)}"
+            yield self._key(cause.path), text
+
+    def _was_compared(self, key: str) -> bool:
+        """Return whether the comparison had a key with the type that the program's own parser would give it."""
+        value = self._values.get(key.removeprefix(self._prefix))
+        return self._comparison.has_instances and isinstance(value, Typed) and not has_timestamp(value)
+
+    def _inputs(self, cause: ChangedInput) -> str:
+        place = self._prefix + "/".join(cause.path)
+        within = "" if place == self._key(cause.path) else f" at {place!r}"
+        return f"the model gets {cause.from_file} from the file, but {cause.from_store} from the store{within}"
+
+    def _key(self, path: Path) -> str:
+        """Return the key that contains a place, or else the key that the place would have."""
+        names = ("/".join(path[:length]) for length in range(len(path), 0, -1))
+        return self._prefix + next((name for name in names if name in self._values), "/".join(path))
+
+    def _field(self, path: Path) -> str:
+        """Return a place in an instance without the names that a validator has made, which may be parts of a secret."""
+        length = 0
+        while length < len(path) and (
+            folder_of(path[:length]) in self._document.models or value_at(self._parsed, path[: length + 1]) is not MISSING
+        ):
+            length += 1
+        return self._prefix + "/".join(path[:length])
+
+    def reordered(self) -> list[str]:
+        """Return the tables whose entries the program gets in another order."""
+        return [self._field(path) for path in self._comparison.reordered]
+
+
+def order_warning(tables: Iterable[str]) -> str:
+    names = sorted(set(tables))
+    more = f" and {len(names) - _LISTED_COUNT:,} more" if len(names) > _LISTED_COUNT else ""
+    return (
+        "these tables lose the order of the file, because their keys come in byte order: "
+        f"{', '.join(map(repr, names[:_LISTED_COUNT]))}{more}; if the order matters, declare the field as an OrderedDict"
+    )
+
+
+def _split(path: Path) -> Path:
+    """Return a path as the parts of its key. The name of an entry can have slashes."""
+    return tuple(part for name in path for part in name.split("/"))

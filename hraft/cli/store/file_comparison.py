@@ -1,0 +1,213 @@
+"""Checks that a mirror of a file's keys gets the settings that the model's library builds from the file itself.
+
+A key holds only bytes, so a mirror converts each value by the annotation of its field. A validator can depend on the type or the
+order that its input has in the file, and no annotation shows that. So the import builds both instances, and compares them.
+
+The manual documents some differences, such as `false` in a field `bool | str`, and these get only a warning. Validators may
+compute other fields from such a value. To tell these consequences from other differences, the library gets the file once more,
+with the documented differences applied. Each difference that remains is an error.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from datetime import datetime, time, timedelta
+from typing import Any, NamedTuple
+
+from hraft.cli.store.instance_differences import Difference, differences
+from hraft.client.mirrors.settings.conversion import Conversion
+from hraft.client.mirrors.settings.documents import Document
+from hraft.client.mirrors.settings.models import MISSING, convert, fields_of, is_pydantic, is_same
+from hraft.client.mirrors.settings.paths import Path, value_at
+
+#: A difference counts only if so many further instances confirm it. A random default with few values can be equal by chance.
+_CONFIRMATIONS_COUNT = 12
+
+
+class ChangedInput(NamedTuple):
+    """A place where the model gets another input from the store than from the file."""
+
+    path: Path
+    from_file: str
+    from_store: str
+
+
+@dataclass
+class Comparison:
+    """How the instance from the keys differs from the instance from the file. Paths are without the prefix."""
+
+    #: False if the model refuses the keys. Then only `wrong` has content.
+    has_instances: bool
+    #: The places of all differences in value, including the documented ones.
+    differing: set[Path] = field(default_factory=set)
+    #: The differences that are errors, each with the inputs that may have caused it.
+    wrong: dict[Path, list[ChangedInput]] = field(default_factory=dict)
+    #: The mappings that have their entries in another order.
+    reordered: set[Path] = field(default_factory=set)
+    #: The places that have another value in each instance, such as the current time.
+    varying: set[Path] = field(default_factory=set)
+    #: The keys that a mirror reads as bytes, and that msgspec alone would decode as base64.
+    bytes_keys: set[str] = field(default_factory=set)
+    #: Changed inputs whose effect is unknown, because their field has another value in each instance.
+    uncompared: list[ChangedInput] = field(default_factory=list)
+
+
+class Places:
+    """A set of paths that finds its members above, at and below another path."""
+
+    def __init__(self, paths: Iterable[Path]) -> None:
+        self._paths = dict.fromkeys(paths)
+        self._below: dict[Path, list[Path]] = {}
+        for path in self._paths:
+            for length in range(len(path)):
+                self._below.setdefault(path[:length], []).append(path)
+
+    def at_or_above(self, path: Path) -> list[Path]:
+        return [path[:length] for length in range(len(path) + 1) if path[:length] in self._paths]
+
+    def below(self, path: Path) -> list[Path]:
+        return self._below.get(path, [])
+
+    def overlapping(self, path: Path) -> list[Path]:
+        return self.at_or_above(path) + self.below(path)
+
+
+def compare(model: Any, parsed: Mapping[str, object], conversion: Conversion, doubts: Collection[str]) -> Comparison | None:
+    """Compare a parsed file with the conversion of its keys. Return None if the library cannot build the file by itself.
+
+    `doubts` are the keys whose text cannot tell its type.
+    """
+    document = conversion.document
+    if _has_flat_names(parsed, document) or (of_file := _instance(model, parsed)) is MISSING:
+        return None
+    result = Comparison(has_instances=not conversion.wrong)
+    if not is_pydantic(model):
+        changed = _changed_inputs(parsed, document.content, (), document)
+        result.bytes_keys = {"/".join(each.path) for each in changed if each.from_store == "bytes"}
+    tolerated = _with_documented_differences(parsed, document, {*doubts, *document.from_defaults, *result.bytes_keys})
+    inputs = {each.path: each for each in _changed_inputs(tolerated, document.content, (), document)}
+    places = Places(inputs)
+    if conversion.wrong:
+        for mismatch in conversion.wrong:
+            result.wrong[mismatch.path] = [inputs[path] for path in places.overlapping(mismatch.path)]
+        return result
+    found, result.varying = _confirmed_differences(model, parsed, of_file, conversion)
+    result.differing = {path for path, kind in found.items() if kind is Difference.VALUE}
+    result.reordered = found.keys() - result.differing
+    result.uncompared = [inputs[path] for path in sorted(result.varying) if path in inputs]
+    if result.differing:
+        if (expected := _instance(model, tolerated)) is not MISSING:
+            found, _ = _confirmed_differences(model, tolerated, expected, conversion)
+        for path, kind in found.items():
+            if kind is Difference.VALUE:
+                result.wrong[path] = [inputs[cause] for cause in _causes(path, places)]
+    return result
+
+
+def reordered_mappings(parsed: Mapping[str, object], document: Document) -> list[Path]:
+    """Return the mappings of a file whose entries the model gets in another order. This needs no instance."""
+    found = []
+    tables: list[tuple[Path, object, object]] = [((), parsed, document.content)]
+    for path, table, stored in tables:
+        if isinstance(table, dict) and isinstance(stored, dict):
+            folder = folder_of(path)
+            if folder in document.mappings and folder not in document.models and _is_reordered(table, stored):
+                found.append(path)
+            tables += [((*path, name), item, stored.get(name)) for name, item in table.items()]
+    return found
+
+
+def folder_of(path: Path) -> str:
+    return "".join(f"{name}/" for name in path)
+
+
+def _instance(model: Any, document: object) -> object:
+    """Return what the library builds from a document, or MISSING if it refuses the document."""
+    try:
+        return convert(model, document)
+    except Exception:  # The checks of a model may raise anything.
+        return MISSING
+
+
+def _has_flat_names(parsed: Mapping[str, object], document: Document) -> bool:
+    """Return whether the file has a name such as `db/host` in a model, as an export does. The library would ignore that name."""
+    for folder, model in document.models.items():
+        table = value_at(parsed, tuple(folder.split("/")[:-1]))
+        declared = {name for field in fields_of(model) for name in field.names}
+        if isinstance(table, dict) and any("/" in name and name not in declared for name in table):
+            return True
+    return False
+
+
+def _confirmed_differences(
+    model: Any, parsed: object, of_file: object, conversion: Conversion
+) -> tuple[dict[Path, Difference], set[Path]]:
+    """Return how an instance differs from that of the keys, and the places that differ each time, such as the current time."""
+    found = differences(of_file, conversion.instance, parsed)
+    varying: set[Path] = set()
+    for _ in range(_CONFIRMATIONS_COUNT):
+        if Difference.VALUE not in found.values():
+            break
+        if (again := _instance(model, parsed)) is not MISSING:
+            varying.update(differences(of_file, again, parsed))
+        noise = Places(varying)
+        found = {path: kind for path, kind in found.items() if not noise.at_or_above(path)}
+    return found, varying
+
+
+def _causes(path: Path, inputs: Places) -> list[Path]:
+    """Return the changed inputs of a field. If it has none, return those of the innermost table that has any."""
+    if own := inputs.overlapping(path):
+        return own
+    return next((found for length in reversed(range(len(path))) if (found := inputs.below(path[:length]))), [])
+
+
+def _with_documented_differences(parsed: object, document: Document, keys: Collection[str]) -> object:
+    """Return a parsed file with the values that the model gets from the store for these keys."""
+    folders = {key[: index + 1] for key in keys for index, character in enumerate(key) if character == "/"}
+
+    def merged(table: object, stored: object, folder: str) -> object:
+        if not isinstance(table, dict) or not isinstance(stored, dict):
+            return table
+        result = {}
+        for name in {**table, **stored}:
+            key, has_keys_below = folder + name, f"{folder}{name}/" in folders
+            if name in stored and key in keys:
+                result[name] = stored[name]
+            elif name in stored and has_keys_below:
+                result[name] = merged(table.get(name, {}), stored[name], f"{key}/")
+            elif name in table and not has_keys_below:  # Otherwise, the store has this table as names with slashes.
+                result[name] = table[name]
+        return result
+
+    return merged(parsed, document.content, "")
+
+
+def _changed_inputs(parsed: object, stored: object, path: Path, document: Document) -> Iterator[ChangedInput]:
+    if isinstance(parsed, dict) and isinstance(stored, dict):
+        if folder_of(path) not in document.models and _is_reordered(parsed, stored):
+            yield ChangedInput(path, "a table in the order of the file", "a table in the order of its keys")
+        for name in {**parsed, **stored}:
+            yield from _changed_inputs(parsed.get(name, MISSING), stored.get(name, MISSING), (*path, name), document)
+    elif isinstance(parsed, list) and isinstance(stored, list) and len(parsed) == len(stored):
+        for index, items in enumerate(zip(parsed, stored, strict=True)):
+            yield from _changed_inputs(*items, (*path, str(index)), document)
+    elif type(parsed) is not type(stored):
+        # Only the second try of a `Conversion` puts these types into a document, after the model has refused their text.
+        is_converted = isinstance(stored, timedelta | time | datetime)
+        yield ChangedInput(path, _type_name(parsed), f"str and then {_type_name(stored)}" if is_converted else _type_name(stored))
+    elif not is_same(parsed, stored):
+        yield ChangedInput(path, _type_name(parsed), f"another {_type_name(stored)}")
+
+
+def _is_reordered(table: Mapping[str, object], stored: Mapping[str, object]) -> bool:
+    return [name for name in table if name in stored] != [name for name in stored if name in table]
+
+
+def _type_name(value: object) -> str:
+    if value is MISSING:
+        return "nothing"
+    if isinstance(value, dict):
+        return "dict"
+    return "None" if value is None else type(value).__name__

@@ -1,0 +1,62 @@
+"""Warnings of an import without a model: keys that stay in the store can hide the values of the file, or be hidden by them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import suppress
+from typing import Final
+
+from hraft.cli.store.bulk_write import batches
+from hraft.cli.store.key_files.entries import Warn, quoted
+from hraft.cli.store.key_files.nested import NonString, Typed, listed
+from hraft.client.client import Client
+from hraft.client.errors import Forbidden
+from hraft.client.results import TxnDone
+from hraft.client.transactions import Compare, Comparison, Put, Txn, to_bytes
+
+#: The most keys that are read below a null or an empty table of the file.
+_READ_COUNT: Final = 100
+
+
+async def warn_of_hiding_keys(client: Client, values: Mapping[bytes, bytes], prefix: bytes, warn: Warn) -> None:
+    """Warn of each setting that is a table in the file and a single key in the store, or the other way round."""
+
+    def keys_above(key: bytes) -> Iterator[bytes]:
+        while (key := key.rpartition(b"/")[0]) and key.startswith(prefix):
+            yield key
+
+    above = {each for key in values for each in keys_above(key)} - values.keys()
+    existing = await _matching(client, above, lambda key: [Compare(key).value > b""])
+    # A JSON object with entries has a quote or white space after its brace.
+    tables = await _matching(client, existing, lambda key: [Compare(key).value > b"{", Compare(key).value < b"{#"])
+    if below := {key: value for key, value in values.items() if not tables.isdisjoint(keys_above(key))}:
+        warn(
+            f"keys are below a table that the store has as JSON: {listed(below)}; "
+            "they take precedence over its entries, and are text in a field without a type; --model updates the table"
+        )
+    scalars = await _matching(client, existing - tables, lambda key: [Compare(key).value != b"null", Compare(key).value != b"{}"])
+    hidden: dict[bytes, dict[bytes, bytes]] = {}
+    for key, value in values.items():
+        if isinstance(value, Typed) and len(value.path) > 1:
+            for scalar in scalars.intersection(keys_above(key)):
+                hidden.setdefault(scalar, {})[key] = value
+    for key, below in hidden.items():
+        warn(f"{quoted(key)} stays in the store, so a model ignores {listed(below)}; --prune or `hraft del` deletes it")
+    empty = {key for key, value in values.items() if isinstance(value, NonString) and value in (b"null", b"{}")}
+    without_keys = await _matching(client, empty, lambda key: [Compare(key + b"/", is_prefix=True).version == 0])
+    for key in sorted(empty - without_keys):
+        with suppress(Forbidden):
+            page = await client.get_many(prefix=key + b"/", keys_only=True, limit=_READ_COUNT)
+            if staying := {pair.key: b"" for pair in page.pairs if pair.lease is None and pair.key not in values}:
+                warn(f"keys stay in the store, and take precedence over {quoted(key)}: {listed(staying)}; --prune deletes them")
+
+
+async def _matching(client: Client, keys: Collection[bytes], condition: Callable[[bytes], list[Comparison]]) -> set[bytes]:
+    """Return the keys for which a condition holds in the store. The node compares, so that no value is transferred."""
+    found = set()
+    for batch in batches([Put(key, b"") for key in sorted(keys)]):
+        names = [to_bytes(put.key) for put in batch]
+        with suppress(Forbidden):  # A user may have permission only for the keys of the file.
+            results = (await client.txn(then=[Txn(condition(name)) for name in names])).results
+            found |= {name for name, done in zip(names, results, strict=True) if isinstance(done, TxnDone) and done.succeeded}
+    return found

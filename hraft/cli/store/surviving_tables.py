@@ -1,0 +1,72 @@
+"""Stores a mapping as JSON in one key if its separate keys would give the model another value than the file does."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from itertools import islice
+from typing import Any, NamedTuple
+
+from hraft.cli.store.file_comparison import Comparison, compare, folder_of, reordered_mappings
+from hraft.cli.store.json_tables import with_tables_at
+from hraft.client.mirrors.settings.paths import Path, value_at
+from hraft.client.mirrors.settings.reader import Findings
+
+
+class Candidate(NamedTuple):
+    """One way to store a file, and what a mirror makes of it."""
+
+    values: dict[bytes, bytes]
+    findings: Findings
+    #: None if the model's library cannot build the file by itself.
+    comparison: Comparison | None
+    #: Each `OrderedDict` that loses its order.
+    unordered: list[Path]
+
+    @property
+    def faults_count(self) -> tuple[int, int]:
+        return len(self.findings.errors), len(self.unordered) + len(self.comparison.wrong if self.comparison else ())
+
+
+def with_surviving_tables(
+    model: Any,
+    parsed: dict[str, Any],
+    values: dict[bytes, bytes],
+    prefix: bytes,
+    findings_of: Callable[[Mapping[bytes, bytes]], Findings],
+) -> Candidate:
+    """Return the keys of a parsed file with JSON for the mappings that need it, and their comparison with the file.
+
+    `findings_of` reads keys as a mirror would. A table becomes JSON only if that leaves fewer faults than before.
+    """
+
+    def candidate(keys: dict[bytes, bytes]) -> Candidate:
+        findings = findings_of(keys)
+        document = findings.conversion.document
+        doubts = [key.removeprefix(prefix.decode("utf-8", "surrogateescape")) for key in findings.doubts]
+        unordered = [path for path in reordered_mappings(parsed, document) if folder_of(path) in document.ordered]
+        return Candidate(keys, findings, compare(model, parsed, findings.conversion, doubts), unordered)
+
+    best = candidate(values)
+    while paths := _suspect_tables(parsed, best):
+        other = candidate(with_tables_at(best.values, prefix, paths))
+        # A field such as `Any` reads JSON as a string, so its table must keep its separate keys.
+        content = other.findings.conversion.document.content
+        readable = {path for path in paths if isinstance(value_at(content, path), dict)}
+        if readable != paths:
+            other = candidate(with_tables_at(best.values, prefix, readable))
+        if other.faults_count >= best.faults_count:
+            break
+        best = other
+    return best
+
+
+def _suspect_tables(parsed: dict[str, Any], candidate: Candidate) -> set[Path]:
+    """Return the innermost mapping around each input that may have caused a wrong value."""
+    tables = set(candidate.unordered)
+    models = candidate.findings.conversion.document.models
+    for causes in candidate.comparison.wrong.values() if candidate.comparison else ():
+        for cause in causes:
+            outer = (cause.path[:length] for length in range(len(cause.path), 0, -1))
+            mappings = (path for path in outer if folder_of(path) not in models and isinstance(value_at(parsed, path), dict))
+            tables.update(islice(mappings, 1))
+    return tables

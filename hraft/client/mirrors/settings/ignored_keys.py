@@ -1,0 +1,197 @@
+"""Finds the keys that have no effect on the settings, and words the warnings of a mirror about them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable, Mapping
+from difflib import get_close_matches
+from functools import lru_cache
+from typing import Any
+
+from hraft.client.mirrors.settings.conversion import Conversion
+from hraft.client.mirrors.settings.documents import Document, Values
+from hraft.client.mirrors.settings.models import alias_tables, class_of, fields_of, key_of, may_rename, pydantic_config
+from hraft.client.mirrors.settings.offers import Offer
+from hraft.client.mirrors.settings.paths import folders_of
+
+#: How similar the name of a key must be to the name of a field for a suggestion, from 0 to 1.
+_SUGGESTION_RATIO = 0.6
+#: After one change, at most so many keys get an explanation. If there are more keys than this, they all share one line.
+_EXPLAINED_COUNT = 10
+#: The most keys that a shared line names.
+_LISTED_COUNT = 100
+#: After one change, the most names that are compared with the names of fields.
+_COMPARED_COUNT = 200
+
+
+class IgnoredKeys:
+    """Remembers which keys a mirror has reported, so that it reports each key once. Names are without the prefix."""
+
+    def __init__(self, prefix: str) -> None:
+        self._prefix = prefix
+        self._reported: set[str] = set()
+        self._remarks: Mapping[str, str] = {}
+        #: The keys without a field that a validator reads, and the names of all keys when that was last checked.
+        self._read: set[str] = set()
+        self._checked_names: Collection[str] = ()
+        self._has_warned_of_prefix = False
+
+    def new_warnings(self, conversion: Conversion, values: Values) -> list[str]:
+        """Return the lines about the keys that were not reported before. Each line continues "the mirror of PREFIX"."""
+        document = conversion.document
+        unused = unused_keys(document, values)
+        self._reported &= unused
+        self._read &= unused
+        unchecked = unused - self._reported - self._read - document.remarks.keys()
+        if self._read:
+            # A validator stops reading the old name of a field when the new name appears beside it.
+            folders = tuple({_model_folder(document, name) for name in values.keys() - self._checked_names})
+            unchecked |= {name for name in self._read if name.startswith(folders)}
+        if is_reading_unknown(conversion):
+            unchecked -= {key for offer in document.offers.values() for key in offer.keys}
+        else:
+            self._checked_names = values.keys()
+        unread = unchecked - _read_without_field(conversion, unchecked)
+        self._reported |= unread
+        self._read = (self._read | unchecked) - unread
+        remarks = {name: remark for name, remark in document.remarks.items() if self._remarks.get(name) != remark}
+        self._remarks = document.remarks
+        return self._lines(document, remarks, unread)
+
+    def _lines(self, document: Document, remarks: Mapping[str, str], unread: Collection[str]) -> list[str]:
+        groups: dict[str, list[str]] = {}
+        for name in sorted(remarks):
+            groups.setdefault(remarks[name], []).append(name)
+        lines: list[str] = []
+        for remark, names in groups.items():
+            if len(remarks) <= _EXPLAINED_COUNT or len(names) == 1:
+                lines += [remark.format(self._listed([name])) for name in names]
+            else:
+                lines.append(remark.format(f"each of {self._listed(names)}"))
+        explanations: dict[str, str] = {}
+        for name in sorted(unread)[:_COMPARED_COUNT]:
+            if len(explanations) < _EXPLAINED_COUNT and (explanation := self._explanation(document, name)):
+                explanations[name] = explanation
+        if len(unread) <= _EXPLAINED_COUNT:
+            lines += [f"ignores {self._listed([name])}{explanation}" for name, explanation in explanations.items()]
+            shared = sorted(set(unread) - explanations.keys())
+        else:
+            shared = sorted(unread, key=lambda name: (name not in explanations, name))
+        if shared:
+            lines.append(f"ignores {self._listed(shared, explanations)}, which the model does not read")
+        return lines
+
+    def _listed(self, names: list[str], explanations: Mapping[str, str] = {}) -> str:
+        notes = {name: f" ({explanation.lstrip(',; ')})" for name, explanation in explanations.items()}
+        listed = ", ".join(repr(self._prefix + name) + notes.get(name, "") for name in names[:_LISTED_COUNT])
+        return listed if len(names) <= _LISTED_COUNT else f"{listed} and {len(names) - _LISTED_COUNT:,} more"
+
+    def _explanation(self, document: Document, name: str) -> str | None:
+        """Return the likely reason why a key is not read, as the end of a sentence."""
+        if name in document.hidden:
+            return f", because {self._prefix + document.hidden[name]!r} takes precedence"
+        if name.startswith("/") and self._prefix and not self._prefix.endswith("/"):
+            has_warned, self._has_warned_of_prefix = self._has_warned_of_prefix, True
+            return None if has_warned else f"; did you mean the prefix {self._prefix + '/'!r}?"
+        folders = folders_of(name)
+        folder = next((each for each in folders if each in document.models or each in document.mappings), "")
+        model, rest = document.models.get(folder), name[len(folder) :]
+        if model is not None and _lacks_annotation(model, rest):
+            return f", because {class_of(model).__name__}.{rest} has no annotation, and so is not a field"
+        if model is not None and (meant := _meant(rest, model)) is not None:
+            return f"; did you mean {self._prefix + folder + meant!r}?"
+        if model is None or ("/" in rest and _is_entry(document, folder)):
+            return "; if the name of an entry has a slash, import the file again"
+        if any(member.has_rival and f"{member.key}/" in folders for member in document.members):
+            return " with the model of the union that it has chosen"
+        return None
+
+
+def unused_keys(document: Document, values: Values) -> set[str]:
+    """Return the keys that no declared field takes or that are hidden, except for the empty keys that Consul has for folders."""
+    unused = (values.keys() - document.used) | (document.hidden.keys() & values.keys())
+    return {name for name in unused if values[name] or (name and not name.endswith("/"))}
+
+
+def is_reading_unknown(conversion: Conversion) -> bool:
+    """Return whether the model may read keys without a field, and there is no instance that would show which ones."""
+    return bool(conversion.wrong) and any(map(may_rename, conversion.document.models.values()))
+
+
+def read_offers(conversion: Conversion, offers: Collection[Offer], is_thorough: bool) -> tuple[list[Offer], set[str]]:
+    """Return the offers that the model reads, and the keys within their tables that it does not read."""
+    read = conversion.read_among(offers, is_thorough)
+    leaves = [leaf for offer in read for leaf in offer.leaves()]
+    unread = {leaf.key for leaf in leaves}.difference(leaf.key for leaf in conversion.read_among(leaves, is_thorough))
+    return read, unread
+
+
+def extra_offers(offers: Iterable[Offer]) -> list[Offer]:
+    """Return the offers that a model keeps as extra values."""
+    return [offer for offer in offers if pydantic_config(offer.model).get("extra") == "allow"]
+
+
+def _read_without_field(conversion: Conversion, names: Collection[str]) -> set[str]:
+    """Return those of the keys without a field that the model reads nevertheless."""
+    document = conversion.document
+    if not names or not document.offers:
+        return set()
+    places = {place for name in names for place in (name, *(folder[:-1] for folder in folders_of(name)))}
+    offers = [offer for key, offer in document.offers.items() if key in places]
+    read, unread = read_offers(conversion, offers, is_thorough=any(map(may_rename, document.models.values())))
+    return {key for offer in (*read, *extra_offers(offers)) for key in offer.keys} - unread
+
+
+def _model_folder(document: Document, name: str) -> str:
+    """Return the folder of the innermost model that contains a key."""
+    return next((folder for folder in folders_of(name) if folder in document.models), "")
+
+
+def _is_entry(document: Document, folder: str) -> bool:
+    """Return whether a folder is an entry of a mapping, and not a field of a model."""
+    outer = folders_of(folder[:-1])[0]
+    return outer in document.mappings and outer not in document.models
+
+
+def _lacks_annotation(model: Any, name: str) -> bool:
+    """Return whether a class has an attribute with a plain value and no annotation, such as `page_size = 20`."""
+    for kind in class_of(model).__mro__:
+        if isinstance(vars(kind).get(name), str | int | float | list | dict | tuple) and not name.startswith("_"):
+            return all(field.attribute != name for field in fields_of(model))
+    return False
+
+
+# --- suggestions ------------------------------------------------------------------------------------
+
+
+def suggested_key(document: Document, name: str) -> str | None:
+    """Return the key that may be meant by an ignored key."""
+    folder = _model_folder(document, name)
+    meant = _meant(name[len(folder) :], document.models[folder]) if folder in document.models else None
+    return meant and folder + meant
+
+
+@lru_cache(_COMPARED_COUNT)
+def _meant(name: str, model: Any) -> str | None:
+    first, slash, last = re.sub(r"__|\.", "/", name).partition("/")
+    if (nearest := most_similar(name, model)) is not None and nearest not in (first, name):
+        return nearest
+    nearest = most_similar(first, model) if slash else None
+    meant = None if nearest is None else f"{nearest}/{last.lower() if name.isupper() else last}"
+    return None if meant == name else meant
+
+
+def normalized(name: str) -> str:
+    return name.lower().replace("-", "").replace("_", "")
+
+
+def most_similar(name: str, model: Any, ratio: float = _SUGGESTION_RATIO) -> str | None:
+    """Return the key of the field whose attribute or alias is most similar to a name, or None if none is similar enough."""
+    fields = (*alias_tables(model), *fields_of(model))
+    keys = {normalized(field.attribute): field.key for field in fields}
+    keys |= {normalized(key_of(path)): key_of(path) for field in fields for path in field.paths}
+    keys |= {normalized(each): each for field in fields for each in reversed(field.names)}
+    plain = normalized(name.strip())
+    # Two letters in the wrong order leave little of a short name.
+    swapped = (each for each in keys if len(each) > 3 and sorted(each) == sorted(plain))
+    return next((keys[each] for each in (*get_close_matches(plain, keys, 1, ratio), *swapped)), None)

@@ -1,0 +1,254 @@
+"""`hraft import --model` compares the instance from the file with the instance from its keys."""
+
+import itertools
+import json
+import sys
+from collections import OrderedDict
+from dataclasses import dataclass
+from datetime import datetime, timedelta, timezone
+from decimal import Decimal
+from types import SimpleNamespace
+from typing import Annotated, Any
+
+import pytest
+from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, PrivateAttr, create_model, model_validator
+
+from hraft.cli.store.instance_differences import Difference, differences
+from hraft.client.mirrors.settings import SettingsReader
+from tests.cli.cli_doubles import run
+from tests.cli.store.import_doubles import Node
+
+Days = Annotated[timedelta, BeforeValidator(lambda value: timedelta(days=value) if isinstance(value, int) else value)]
+
+
+class Store:
+    def __init__(self):
+        self.node = Node("writer")
+
+    def imports(self, model, file, *words, kind="json"):
+        """Return the exit code, and the warnings and errors."""
+        sys.modules["program"].Settings = model
+        options = ["--model", "program:Settings"] if model else []
+        text = file if isinstance(file, str) else json.dumps(file)
+        result, _ = run(self.node, "import", "-", "--format", kind, "--prefix", "p/", *options, *words, stdin=text.encode())
+        return result.exit_code, result.stderr.partition("hraft: to undo")[0]
+
+    @property
+    def keys(self):
+        return {key.removeprefix("p/"): value for key, value in self.node.values("p/").items()}
+
+    def value(self, model):
+        return SettingsReader(model, "p/").read({key: value.encode() for key, value in self.keys.items()}, [])
+
+
+@pytest.fixture
+def store(monkeypatch):
+    monkeypatch.setitem(sys.modules, "program", SimpleNamespace())
+    monkeypatch.setattr(sys, "path", list(sys.path))
+    return Store()
+
+
+def test_a_differing_value_is_refused_with_both_types_and_without_the_value(store):
+    code, messages = store.imports(create_model("M", retention=(Days, ...), size=(int, 1)), {"retention": 4711, "size": 2})
+    assert (2, {}) == (code, store.keys)
+    assert "'p/retention': its value would differ" in messages
+    assert "gets int from the file, but str and then timedelta from the store" in messages
+    assert "4711" not in messages
+    assert "p/size" not in messages
+
+
+def test_a_key_that_only_the_mirror_refuses_is_named_with_both_types(store):
+    ports = Annotated[list[int], BeforeValidator(lambda value: [value] if isinstance(value, int) else value)]
+    code, messages = store.imports(create_model("M", ports=(ports, ...)), {"ports": 8080})
+    assert (2, True) == (code, "gets int from the file, but str from the store" in messages)
+
+
+def test_a_name_that_a_validator_makes_from_a_value_is_not_shown(store):
+    tokens = Annotated[dict[str, int], BeforeValidator(lambda value: {f"{value!r}": 1})]
+    code, messages = store.imports(create_model("M", tokens=(tokens, ...)), {"tokens": 4711})
+    assert (2, False) == (code, "4711" in messages)
+
+
+class Computed(BaseModel):
+    verify: bool | str = True
+    retention: Days = timedelta(0)
+    _summary: str = PrivateAttr("")
+
+    @model_validator(mode="after")
+    def summarize(self):
+        self._summary = repr(self.verify)
+        return self
+
+
+def test_a_documented_difference_and_its_consequences_are_a_warning(store):
+    assert (0, "hraft: warning: 'p/verify': it is read as text, because its field allows text\n") == store.imports(
+        Computed, {"verify": False}
+    )
+
+
+def test_a_documented_difference_does_not_excuse_another_one(store):
+    assert 2 == store.imports(Computed, {"verify": False, "retention": 3})[0]
+
+
+def test_a_doubt_that_the_comparison_refutes_is_no_warning(store):
+    assert (0, "") == store.imports(Computed, {"verify": "false"})
+
+
+def test_a_date_of_yaml_in_a_field_without_a_type_gets_a_warning(store):
+    model = create_model("M", day=(Any, ...), days=(list[Any], ...))
+    code, messages = store.imports(model, "day: 2027-01-01\ndays: [2027-01-01]", kind="yaml")
+    assert (0, 2) == (code, messages.count("warning"))
+    assert (0, "") == store.imports(model, "day: '2027-01-01'\ndays: ['2027-01-01']", kind="yaml")
+
+
+def test_a_number_that_pyyaml_reads_as_a_string_gets_a_warning_in_a_table_without_types(store):
+    model = create_model("M", rate=(float, ...), build=(dict[str, Any], ...))
+    _, messages = store.imports(model, "rate: 1e-3\nbuild:\n  commit: 1e3\n  size: 1.0e+3", kind="yaml")
+    assert "stored as numbers: 'p/build/commit' (line 3);" in messages
+
+
+class Db(BaseModel):
+    host: str = "localhost"
+    port: int = 5432
+
+
+def test_a_default_instance_gets_a_warning_only_if_it_changes_a_value(store):
+    code, messages = store.imports(create_model("M", db=(Db, Db(port=6432))), {"db": {"host": "a"}})
+    assert (0, True) == (code, "'p/db/port': it is not in the file" in messages)
+    assert (0, "") == store.imports(create_model("M", db=(Db, Db(port=5432))), {"db": {"host": "a"}})
+
+
+def test_bytes_for_msgspec_get_a_warning(store):
+    @dataclass
+    class Model:
+        token: bytes
+
+    code, messages = store.imports(Model, {"token": "abcd"})
+    assert (0, True, b"abcd") == (code, "base64" in messages, store.value(Model).token)
+
+
+@pytest.mark.parametrize("cycle", [range(100), [0, 0, 0, 1, 1, 1, 1, 1]], ids=["always new", "equal by chance"])
+@pytest.mark.parametrize("start", range(8))
+def test_a_default_that_varies_is_not_compared(store, cycle, start):
+    numbers = itertools.islice(itertools.cycle(cycle), start, None)
+    model = create_model("M", jitter=(int, Field(default_factory=numbers.__next__)), price=(Decimal, ...))
+    assert (0, "") == store.imports(model, {"price": 19.9})
+
+
+def test_a_changed_input_of_a_field_that_varies_is_named(store):
+    numbers = itertools.count()
+    model = create_model("M", until=(Annotated[Days, AfterValidator(lambda days: days + timedelta(next(numbers)))], ...))
+    code, messages = store.imports(model, {"until": 3})
+    assert (0, True) == (code, "'p/until': could not compare" in messages)
+
+
+@pytest.mark.parametrize("file", [{"wait": "5m", "name": "a"}, {"db/host": "a", "name": "a"}, {"wait": 1}])
+def test_a_file_that_the_library_cannot_build_is_imported_with_a_warning(store, file):
+    store.node.set({"p/name": "stored"})
+    code, messages = store.imports(create_model("M", wait=(timedelta, None), db=(Db, Db()), name=(str, ...)), file)
+    assert (0, 1, True) == (code, messages.count("warning"), "could not compare" in messages)
+
+
+def test_a_file_without_types_is_not_expected_to_be_compared(store):
+    assert (0, "") == store.imports(Db, "key,value\nport,1", kind="csv")
+
+
+RULES = {"vip": "a", "default": "b"}
+
+
+@pytest.mark.parametrize("wait", ["5m", 5])
+def test_an_ordered_dict_keeps_its_order_and_other_tables_their_keys(store, wait):
+    model = create_model("M", rules=(OrderedDict[str, str], ...), labels=(dict[str, str], ...), wait=(timedelta, ...))
+    code, messages = store.imports(model, {"rules": RULES, "labels": RULES, "wait": wait})
+    assert (0, ["labels/default", "labels/vip", "rules", "wait"]) == (code, list(store.keys))
+    assert ["vip", "default"] == list(store.value(model).rules)
+    assert "byte order: 'p/labels'; if the order matters, declare the field as an OrderedDict" in messages
+
+
+def test_an_ordered_dict_in_byte_order_keeps_its_keys_unless_stored_json_would_reorder_it(store):
+    model, in_order = create_model("M", rules=(OrderedDict[str, str], ...)), dict(sorted(RULES.items()))
+    store.imports(model, {"rules": RULES})
+    code, messages = store.imports(model, {"rules": in_order})
+    assert (2, True) == (code, "'p/rules': this OrderedDict would lose the order of the file (it is only in" in messages)
+    assert (0, "") == store.imports(model, {"rules": in_order}, "--prune")
+    assert ["rules/default", "rules/vip"] == list(store.keys)
+
+
+def test_a_mapping_that_survives_only_as_json_is_stored_so(store):
+    pairs = Annotated[list[tuple[str, str]], BeforeValidator(lambda table: list(table.items()))]
+    model = create_model("M", rules=(pairs, ...), keep=(dict[str, Days], ...), db=(Db, ...))
+    file = {"rules": RULES, "keep": {"logs": 30}, "db": {"port": 1}}
+    assert (0, "") == store.imports(model, file)
+    assert (["db/port", "keep", "rules"], model(**file)) == (list(store.keys), store.value(model))
+
+
+def test_a_field_that_reads_json_as_a_string_keeps_its_keys(store):
+    first = Annotated[Any, AfterValidator(lambda table: next(iter(table)))]
+    code, messages = store.imports(create_model("M", rules=(first, ...)), {"rules": RULES})
+    assert (2, True) == (code, "'p/rules'" in messages)
+
+
+class Switches(BaseModel):
+    proxy: Db | None = None
+    tls: bool | Db = False
+    labels: dict[str, str] = {}
+
+
+@pytest.mark.parametrize(
+    ("stored", "file", "named", "exit_code"),
+    [
+        ({"p/proxy/host": "a"}, {"proxy": None}, "p/proxy/host", 2),
+        ({"p/tls": "false"}, {"tls": {"host": "a"}}, "p/tls", 2),
+        ({"p/labels/a": "b"}, {"labels": {}}, "p/labels/a", 0),
+    ],
+)
+def test_a_stored_key_that_hides_a_value_of_the_file_is_named(store, stored, file, named, exit_code):
+    store.node.set(stored)
+    code, messages = store.imports(Switches, file)
+    assert (exit_code, True) == (code, f"because '{named}' takes precedence (it is only in the store" in messages)
+    code, messages = store.imports(None, file)
+    assert (0, True) == (code, f"'{named}'" in messages)
+    assert (0, "") == store.imports(Switches, file, "--prune")
+    assert Switches(**file) == store.value(Switches)
+
+
+def test_a_stored_null_that_the_file_overrides_does_not_stop_the_import(store):
+    store.node.set({"p/proxy": "null"})
+    assert 0 == store.imports(Switches, {"proxy": {"host": "a"}})[0]
+    assert "a" == store.value(Switches).proxy.host
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "kind"),
+    [
+        (1, True, Difference.VALUE),
+        ({1}, {1.0}, Difference.VALUE),
+        ({1: "a"}, {1.0: "a"}, Difference.VALUE),
+        ([1], [1, 2], Difference.VALUE),
+        (RULES, dict(sorted(RULES.items())), Difference.ORDER),
+        (OrderedDict(RULES), OrderedDict(sorted(RULES.items())), Difference.VALUE),
+        (
+            datetime(2027, 1, 1, 1, tzinfo=timezone(timedelta(hours=1))),
+            datetime(2027, 1, 1, tzinfo=timezone.utc),
+            Difference.VALUE,
+        ),
+        (float("nan"), float("nan"), None),
+        (Decimal("0.1"), Decimal("0.10000000000000000001"), None),
+    ],
+)
+def test_instances_are_compared_by_value_type_and_order(one, other, kind):
+    assert kind == differences(one, other, None).get(())
+
+
+def test_an_instance_that_refers_to_itself_is_compared():
+    one, other = Computed(), Computed()
+    one._summary, other._summary = one, other
+    assert {} == differences(one, other, None)
+
+
+@pytest.mark.parametrize(
+    ("kind", "text", "advice"),
+    [("json", "```json\n{}\n```", "Markdown"), ("yaml", "a:\xa01\nb: 2", "line 1 has a no-break space")],
+)
+def test_a_file_that_was_copied_from_a_page_gets_advice(store, kind, text, advice):
+    assert advice in store.imports(None, text, kind=kind)[1]

@@ -1,0 +1,215 @@
+"""The value of a mirror depends only on its settings keys, and each of these keys is read or reported."""
+
+import dataclasses
+import difflib
+import itertools
+import re
+from datetime import timedelta
+from typing import Annotated, Any
+
+import msgspec
+import pytest
+from pydantic import AliasChoices, AliasPath, BaseModel, BeforeValidator, Field, create_model, model_validator
+
+from hraft.client.mirrors.settings import SettingsReader
+
+LEASE = 0xABC
+
+
+def read(model, values, leased=()):
+    """Return the value or the error, and the warnings."""
+    reader = SettingsReader(model, "web/")
+    keys = {name: text.encode() for name, text in values.items()}
+    return reader.read(keys, list(keys), dict.fromkeys(leased, LEASE)), reader.warnings
+
+
+def test_separate_keys_come_in_byte_order_after_the_entries_of_json():
+    model = dataclasses.make_dataclass("Model", [("rules", dict[str, str])])
+    keys = {"rules": '{"z": "", "m": ""}', "rules/m": "1", "rules/\udcff": "", "rules/\ue000": "", "rules/B": ""}
+    for order in itertools.permutations(keys.items()):
+        assert ["z", "m", "B", "\ue000", "\udcff"] == list(read(model, dict(order))[0].rules)
+
+
+class Pool(BaseModel):
+    least: int = Field(0, validation_alias=AliasChoices("least", "min"))
+    most: int = 5
+
+
+class Db(BaseModel):
+    pool: Pool = Pool(most=7)
+    pools: dict[str, dict[str, Pool]] = {}
+    anything: Any = None
+
+    @model_validator(mode="before")
+    @classmethod
+    def rename(cls, data):
+        return {"pool" if name == "old_pool" else name: value for name, value in data.items()}
+
+
+Nested = create_model("Nested", db=(Db, ...))
+
+
+@pytest.mark.parametrize(
+    ("table", "key", "expected"),
+    [
+        ('{"pool": {"min": 2, "most": 9}}', "pool/most", {"pool": {"min": 2, "most": 20}}),
+        ('{"pool": {"min": 2}}', "pool/min", {"pool": {"min": 20}}),
+        ('{"pool": {"least": 2}}', "pool/min", {"pool": {"min": 20}}),
+        ("{}", "pool/min", {"pool": {"min": 20, "most": 7}}),
+        ('{"old_pool": {"min": 2}}', "old_pool/most", {"pool": {"min": 2, "most": 20}}),
+        ('{"anything": {"a": {"b": 1}}}', "anything/a/c", {"anything": {"a": {"b": 1, "c": "20"}}}),
+        (
+            '{"pools": {"a": {"b": {"min": 2}, "c": {}}}}',
+            "pools/a/b/most",
+            {"pools": {"a": {"b": {"min": 2, "most": 20}, "c": {}}}},
+        ),
+    ],
+)
+def test_a_key_overrides_one_value_of_json_at_any_depth(table, key, expected):
+    assert Db(**expected) == read(Nested, {"db": table, f"db/{key}": "20"})[0].db
+
+
+class Lenient(BaseModel, extra="allow"):
+    maintenance: Annotated[bool, BeforeValidator(bool)] = False
+    addresses: dict[str, str] = {}
+    pools: dict[str, Pool] = {}
+    proxy: Pool | None = None
+
+
+@pytest.mark.parametrize("name", ["maintenance", "proxy", "pools", "pools/a", "addresses/a", "other"])
+@pytest.mark.parametrize(
+    ("last", "value"),
+    [
+        (f"lock-{LEASE:016x}", "{}"),
+        (f"leader-{LEASE:016x}", "a"),
+        (f"once/lock-{LEASE:016x}", ""),
+        (f"{LEASE:x}", ""),
+        ("once", "2027-01"),
+    ],
+)
+def test_the_keys_of_locks_elections_and_jobs_do_not_reach_the_model(name, last, value):
+    key = f"{name}/{last}"
+    assert (Lenient(), []) == read(Lenient, {key: value}, leased=[] if last == "once" else [key])
+
+
+def test_a_candidate_of_an_etcd_election_is_no_table_for_a_plain_field():
+    key = f"maintenance/{LEASE:x}"
+    assert (Lenient(), []) == read(Lenient, {key: "a"}, leased=[key])
+
+
+def test_other_keys_that_expire_reach_the_model():
+    keys = {"maintenance": "on", f"addresses/{LEASE:x}": "a:1", "addresses/leader": "b:1", "addresses/lock-1": "c:1"}
+    value, warnings = read(Lenient, keys, leased=keys)
+    assert (True, ["abc", "leader", "lock-1"], []) == (value.maintenance, list(value.addresses), warnings)
+
+
+def test_a_declared_field_takes_a_key_that_looks_like_a_checkpoint():
+    model = create_model("M", once=(int, 0), retries=(dict[str, int], ...))
+    value, warnings = read(model, {"once": "1", "retries/once": "2"})
+    assert model(once=1, retries={"once": 2}) == value
+    assert ["reads 'web/retries/once' as an entry of its mapping"] == [each.partition(";")[0] for each in warnings]
+
+
+def test_a_validator_that_refuses_unknown_names_with_a_suggestion_does_not_stop_the_mirror():
+    class Strict(BaseModel):
+        page_size: int = 20
+
+        @model_validator(mode="before")
+        @classmethod
+        def refuse(cls, data):
+            if "pages" in data:
+                data["page_size"] = int(data.pop("pages"))
+            for name in data.keys() - cls.model_fields.keys():
+                close = difflib.get_close_matches(name, cls.model_fields, 1, 0.85)
+                raise ValueError(f"unknown setting {name!r}" + (f"; did you mean {close[0]!r}?" if close else ""))
+            return data
+
+    value, warnings = read(Strict, {"page_size": "5", "page_sizes": "6"})
+    assert (5, True) == (value.page_size, "'web/page_sizes'" in warnings[0])
+    assert ("web/pages",) == read(Strict, {"pages": "many"})[0].keys
+
+
+@pytest.mark.parametrize(
+    ("model", "working_key"),
+    [
+        (create_model("M", maintenance=(bool, Field(False, validation_alias="SHOP_DOWN"))), "SHOP_DOWN"),
+        (create_model("M", maintenance=(bool, Field(False, validation_alias=AliasPath("shop", "down")))), "shop/down"),
+        (msgspec.defstruct("M", [("maintenance", bool, msgspec.field(default=False, name="down"))]), "down"),
+    ],
+)
+def test_the_warning_for_a_field_with_an_alias_names_the_key_that_works(model, working_key):
+    assert [f"ignores 'web/maintenance'; did you mean 'web/{working_key}'?"] == read(model, {"maintenance": "on"})[1]
+    value, warnings = read(model, {working_key: "on"})
+    assert (True, []) == (value.maintenance, warnings)
+
+
+@pytest.mark.parametrize(
+    ("keys", "hidden", "other"),
+    [
+        ({"at": "null", "at/most": "1"}, "at", "at/most"),
+        ({"at": "false", "at/most": "1"}, "at/most", "at"),
+        ({"at/least": "1", "at/min": "2"}, "at/min", "at/least"),
+    ],
+)
+def test_a_hidden_key_is_reported_with_the_key_that_hides_it(keys, hidden, other):
+    model = create_model("M", at=(bool | Pool | None, ...))
+    assert [f"ignores 'web/{hidden}', because 'web/{other}' takes precedence"] == read(model, keys)[1]
+
+
+def test_an_old_name_is_reported_when_the_new_name_hides_it():
+    class Renamed(BaseModel):
+        size: int = 1
+
+        @model_validator(mode="before")
+        @classmethod
+        def rename(cls, data):
+            return {"size": data.get("count", 1), **data}
+
+    reader = SettingsReader(Renamed, "web/")
+    reader.read({"count": b"2"}, [])
+    assert [] == reader.warnings
+    for size in b"3", b"4":
+        reader.read({"count": b"2", "size": size}, [])
+    assert ["ignores 'web/count', which the model does not read"] == reader.warnings
+
+
+def test_many_ignored_keys_share_one_line():
+    [line] = read(Pool, {"mots": "1"} | {f"colour{number}": "1" for number in range(150)})[1]
+    assert line.startswith("ignores 'web/mots' (did you mean 'web/most'?), 'web/colour0', ")
+    assert line.endswith(" and 51 more, which the model does not read")
+
+
+def test_an_attribute_without_an_annotation_is_reported():
+    model = dataclasses.dataclass(type("Settings", (), {"page_size": 20}))
+    assert "Settings.page_size has no annotation" in read(model, {"page_size": "50"})[1][0]
+
+
+def test_a_key_that_turns_a_value_of_json_into_a_string_is_reported():
+    model = create_model("M", db=(dict[str, Any], ...))
+    assert "reads 'web/db/atomic' as a string" in read(model, {"db": '{"atomic": true}', "db/atomic": "false"})[1][0]
+
+
+@pytest.mark.parametrize("extra", ["ignore", "forbid", "allow"])
+def test_an_alias_path_is_read_by_its_annotation(extra):
+    class Model(BaseModel, extra=extra):
+        wait: timedelta = Field(timedelta(0), validation_alias=AliasPath("db", "timeout"))
+        password: str = Field("", validation_alias=AliasPath("db", "login", "password"))
+        first: timedelta = Field(timedelta(0), validation_alias=AliasPath("pauses", 0))
+
+    expected = Model(db={"timeout": 300, "login": {"password": "[1]"}}, pauses=[60])
+    assert (expected, []) == read(Model, {"db/timeout": "5m", "db/login/password": "[1]", "pauses": '["1m"]'})
+    assert (expected, []) == read(Model, {"db": '{"timeout": "5m"}', "db/login/password": "[1]", "pauses": "[60]"})
+    value, warnings = read(Model, {"db/timout": "5"})
+    assert timedelta(0) == value.wait
+    assert ([] if extra == "allow" else ["ignores 'web/db/timout'; did you mean 'web/db/timeout'?"]) == warnings
+
+
+def test_extra_values_beside_an_alias_path_have_the_types_of_json():
+    model = create_model("M", __config__={"extra": "allow"}, port=(int, Field(1, validation_alias=AliasPath("db", "port"))))
+    assert ({"beta": False}, []) == ((found := read(model, {"db/port": "2", "beta": "false"}))[0].model_extra, found[1])
+    assert {"beta": "false"} == read(model, {"beta": "false"})[0].model_extra
+
+
+@pytest.mark.parametrize("text", ["^GET ", "[123]"])
+def test_a_regular_expression_is_read_as_it_is_written(text):
+    assert text == read(create_model("M", match=(re.Pattern, ...)), {"match": text})[0].match.pattern
