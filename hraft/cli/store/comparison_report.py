@@ -1,22 +1,24 @@
-"""Words the result of a `Comparison` for `hraft import --model`. No message contains a value, because it may be a secret."""
+"""Words the result of a `FileComparison` for `hraft import --model`. No message contains a value, because it may be a secret."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
 
-from hraft.cli.store.file_comparison import ChangedInput, Comparison, Places, folder_of
-from hraft.cli.store.key_files.nested import Typed, has_timestamp
+from hraft.cli.store.file_comparison import ChangedInput, FileComparison, Places
 from hraft.client.mirrors.settings.documents import Document
 from hraft.client.mirrors.settings.models import MISSING
-from hraft.client.mirrors.settings.paths import Path, value_at
+from hraft.client.mirrors.settings.paths import Path, folder_of, value_at
 
 _LISTED_COUNT: Final = 20
 _IS_FROM_DEFAULT: Final = (
     "it is not in the file, and keeps the value that the default instance of its model has; "
     "the model's library alone would not use that instance"
 )
-_IS_NOT_BASE64: Final = "it is read as the bytes themselves; msgspec alone would decode it as base64"
+WAY_OUT: Final = (
+    "write each value in the usual form of its field's annotation, or let the validator treat both inputs alike; "
+    "without --model, nothing is compared"
+)
 
 
 class ComparisonReport:
@@ -26,7 +28,7 @@ class ComparisonReport:
     """
 
     def __init__(
-        self, comparison: Comparison, prefix: str, values: Mapping[str, bytes], parsed: object, document: Document
+        self, comparison: FileComparison, prefix: str, values: Mapping[str, bytes], parsed: object, document: Document
     ) -> None:
         self._comparison, self._prefix, self._values = comparison, prefix, values
         self._parsed, self._document = parsed, document
@@ -54,7 +56,7 @@ class ComparisonReport:
         comparison = self._comparison
         documented = {
             **{self._prefix + name: _IS_FROM_DEFAULT for name in from_defaults},
-            **{self._prefix + name: _IS_NOT_BASE64 for name in comparison.bytes_keys},
+            **{self._prefix + name: text for name, text in comparison.documented.items()},
             **doubts,
         }
         paths = {key: tuple(key.removeprefix(self._prefix).split("/")) for key in documented}
@@ -62,23 +64,22 @@ class ComparisonReport:
         differing = [_split(path) for path in comparison.differing - comparison.wrong.keys()]
         # A field that a validator computes can depend on any other field.
         has_computed_field = any(not causes.overlapping(path) for path in differing)
-        effects = Places([*differing, *map(_split, comparison.varying)])
+        changed, varying = Places(differing), Places(map(_split, comparison.varying))
         for key, text in documented.items():
-            if has_computed_field or effects.overlapping(paths[key]) or (key in doubts and not self._was_compared(key)):
+            if changed.overlapping(paths[key]):
+                yield key, f"{text}; the program gets another value than from the file"
+            elif has_computed_field or varying.overlapping(paths[key]) or (key in doubts and not self._was_compared(key)):
                 yield key, text
         for cause in comparison.uncompared:
             text = f"could not compare it with the file, because each instance has another value there; {self._inputs(cause)}"
             yield self._key(cause.path), text
 
     def _was_compared(self, key: str) -> bool:
-        """Return whether the comparison had a key with the type that the program's own parser would give it."""
-        value = self._values.get(key.removeprefix(self._prefix))
-        return self._comparison.has_instances and isinstance(value, Typed) and not has_timestamp(value)
+        return self._comparison.has_instances and key.removeprefix(self._prefix) in self._values
 
     def _inputs(self, cause: ChangedInput) -> str:
-        place = self._prefix + "/".join(cause.path)
-        within = "" if place == self._key(cause.path) else f" at {place!r}"
-        return f"the model gets {cause.from_file} from the file, but {cause.from_store} from the store{within}"
+        is_in_json = self._prefix + "/".join(cause.path) != self._key(cause.path)
+        return f"the model gets {cause.change}{' for a part of its JSON' if is_in_json else ''}"
 
     def _key(self, path: Path) -> str:
         """Return the key that contains a place, or else the key that the place would have."""

@@ -13,28 +13,33 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, time, timedelta
+from decimal import Decimal
 from typing import Any, NamedTuple
 
 from hraft.cli.store.instance_differences import Difference, differences
 from hraft.client.mirrors.settings.conversion import Conversion
 from hraft.client.mirrors.settings.documents import Document
 from hraft.client.mirrors.settings.models import MISSING, convert, fields_of, is_pydantic, is_same
-from hraft.client.mirrors.settings.paths import Path, value_at
+from hraft.client.mirrors.settings.paths import Path, field_at, folder_of, value_at
 
 #: A difference counts only if so many further instances confirm it. A random default with few values can be equal by chance.
-_CONFIRMATIONS_COUNT = 12
+_CONFIRMATIONS_COUNT = 8
+_IS_NOT_BASE64 = "it is read as the bytes themselves; msgspec alone would decode it as base64"
+_KEEPS_DIGITS = "it keeps its digits as they are written; a parser of the file would round them to a float"
+_IS_TIMESTAMP = "the model gets the date or time as a string; a YAML library would convert it first"
 
 
 class ChangedInput(NamedTuple):
     """A place where the model gets another input from the store than from the file."""
 
     path: Path
-    from_file: str
-    from_store: str
+    #: What the model gets, in words, such as "int from the file, but str from the store".
+    change: str
+    stored: object = None
 
 
 @dataclass
-class Comparison:
+class FileComparison:
     """How the instance from the keys differs from the instance from the file. Paths are without the prefix."""
 
     #: False if the model refuses the keys. Then only `wrong` has content.
@@ -47,8 +52,8 @@ class Comparison:
     reordered: set[Path] = field(default_factory=set)
     #: The places that have another value in each instance, such as the current time.
     varying: set[Path] = field(default_factory=set)
-    #: The keys that a mirror reads as bytes, and that msgspec alone would decode as base64.
-    bytes_keys: set[str] = field(default_factory=set)
+    #: The keys with a documented difference that the reader of the keys cannot know, each with an explanation.
+    documented: dict[str, str] = field(default_factory=dict)
     #: Changed inputs whose effect is unknown, because their field has another value in each instance.
     uncompared: list[ChangedInput] = field(default_factory=list)
 
@@ -73,35 +78,46 @@ class Places:
         return self.at_or_above(path) + self.below(path)
 
 
-def compare(model: Any, parsed: Mapping[str, object], conversion: Conversion, doubts: Collection[str]) -> Comparison | None:
+def compare(
+    model: Any, parsed: Mapping[str, object], conversion: Conversion, doubts: Collection[str], timestamps: Collection[str]
+) -> FileComparison | None:
     """Compare a parsed file with the conversion of its keys. Return None if the library cannot build the file by itself.
 
-    `doubts` are the keys whose text cannot tell its type.
+    `doubts` are the keys whose text cannot tell its type, and `timestamps` are the keys with an unquoted date of YAML.
     """
     document = conversion.document
-    if _has_flat_names(parsed, document) or (of_file := _instance(model, parsed)) is MISSING:
+    if _has_flat_names(parsed, document):
         return None
-    result = Comparison(has_instances=not conversion.wrong)
-    if not is_pydantic(model):
-        changed = _changed_inputs(parsed, document.content, (), document)
-        result.bytes_keys = {"/".join(each.path) for each in changed if each.from_store == "bytes"}
-    tolerated = _with_documented_differences(parsed, document, {*doubts, *document.from_defaults, *result.bytes_keys})
+    file: object = parsed
+    of_file = _instance(model, file)
+    if of_file is MISSING and timestamps:  # The date is meant as a string.
+        file = _with_stored_values(parsed, document, timestamps)
+        of_file = _instance(model, file)
+    if of_file is MISSING:
+        return None
+    result = FileComparison(has_instances=not conversion.wrong, documented=dict.fromkeys(timestamps, _IS_TIMESTAMP))
+    for path, _, stored in _changed_inputs(file, document.content, (), document):
+        if isinstance(stored, bytes) and not is_pydantic(model):
+            result.documented["/".join(path)] = _IS_NOT_BASE64
+        elif isinstance(value_at(file, path), float) and _is_same_decimal(of_file, conversion.instance, path):
+            result.documented["/".join(path)] = _KEEPS_DIGITS
+    tolerated = _with_stored_values(file, document, {*doubts, *document.from_defaults, *result.documented})
     inputs = {each.path: each for each in _changed_inputs(tolerated, document.content, (), document)}
     places = Places(inputs)
     if conversion.wrong:
         for mismatch in conversion.wrong:
             result.wrong[mismatch.path] = [inputs[path] for path in places.overlapping(mismatch.path)]
         return result
-    found, result.varying = _confirmed_differences(model, parsed, of_file, conversion)
+    found, result.varying = _confirmed_differences(model, file, of_file, conversion)
     result.differing = {path for path, kind in found.items() if kind is Difference.VALUE}
     result.reordered = found.keys() - result.differing
-    result.uncompared = [inputs[path] for path in sorted(result.varying) if path in inputs]
+    varying = Places(result.varying)
+    result.uncompared = [each for path, each in inputs.items() if varying.at_or_above(path)]
     if result.differing:
         if (expected := _instance(model, tolerated)) is not MISSING:
             found, _ = _confirmed_differences(model, tolerated, expected, conversion)
-        for path, kind in found.items():
-            if kind is Difference.VALUE:
-                result.wrong[path] = [inputs[cause] for cause in _causes(path, places)]
+        for path, causes in _with_causes((path for path, kind in found.items() if kind is Difference.VALUE), places):
+            result.wrong[path] = [inputs[cause] for cause in causes]
     return result
 
 
@@ -116,10 +132,6 @@ def reordered_mappings(parsed: Mapping[str, object], document: Document) -> list
                 found.append(path)
             tables += [((*path, name), item, stored.get(name)) for name, item in table.items()]
     return found
-
-
-def folder_of(path: Path) -> str:
-    return "".join(f"{name}/" for name in path)
 
 
 def _instance(model: Any, document: object) -> object:
@@ -149,21 +161,37 @@ def _confirmed_differences(
     for _ in range(_CONFIRMATIONS_COUNT):
         if Difference.VALUE not in found.values():
             break
-        if (again := _instance(model, parsed)) is not MISSING:
-            varying.update(differences(of_file, again, parsed))
+        for instance, document in (of_file, parsed), (conversion.instance, conversion.document.content):
+            if (again := _instance(model, document)) is not MISSING:
+                varying.update(differences(instance, again, parsed))
         noise = Places(varying)
         found = {path: kind for path, kind in found.items() if not noise.at_or_above(path)}
     return found, varying
 
 
-def _causes(path: Path, inputs: Places) -> list[Path]:
-    """Return the changed inputs of a field. If it has none, return those of the innermost table that has any."""
-    if own := inputs.overlapping(path):
-        return own
-    return next((found for length in reversed(range(len(path))) if (found := inputs.below(path[:length]))), [])
+def _is_same_decimal(one: object, other: object, path: Path) -> bool:
+    values = field_at(one, path), field_at(other, path)
+    return isinstance(values[0], Decimal) and not differences(*values, None)
 
 
-def _with_documented_differences(parsed: object, document: Document, keys: Collection[str]) -> object:
+def _with_causes(paths: Iterable[Path], inputs: Places) -> Iterator[tuple[Path, list[Path]]]:
+    """Return differing places with their changed inputs.
+
+    A field that a validator computes has no input of its own. It gets the changed inputs of the innermost table that has any,
+    and only the first such field of each table is returned.
+    """
+    blamed_tables = set()
+    for path in paths:
+        if own := inputs.overlapping(path):
+            yield path, own
+            continue
+        table = next((path[:length] for length in reversed(range(len(path))) if inputs.below(path[:length])), ())
+        if table not in blamed_tables:
+            blamed_tables.add(table)
+            yield path, inputs.below(table)
+
+
+def _with_stored_values(parsed: object, document: Document, keys: Collection[str]) -> object:
     """Return a parsed file with the values that the model gets from the store for these keys."""
     folders = {key[: index + 1] for key in keys for index, character in enumerate(key) if character == "/"}
 
@@ -187,18 +215,20 @@ def _with_documented_differences(parsed: object, document: Document, keys: Colle
 def _changed_inputs(parsed: object, stored: object, path: Path, document: Document) -> Iterator[ChangedInput]:
     if isinstance(parsed, dict) and isinstance(stored, dict):
         if folder_of(path) not in document.models and _is_reordered(parsed, stored):
-            yield ChangedInput(path, "a table in the order of the file", "a table in the order of its keys")
+            yield ChangedInput(path, "the entries of this table in another order from the store than from the file")
         for name in {**parsed, **stored}:
             yield from _changed_inputs(parsed.get(name, MISSING), stored.get(name, MISSING), (*path, name), document)
     elif isinstance(parsed, list) and isinstance(stored, list) and len(parsed) == len(stored):
         for index, items in enumerate(zip(parsed, stored, strict=True)):
             yield from _changed_inputs(*items, (*path, str(index)), document)
     elif type(parsed) is not type(stored):
-        # Only the second try of a `Conversion` puts these types into a document, after the model has refused their text.
-        is_converted = isinstance(stored, timedelta | time | datetime)
-        yield ChangedInput(path, _type_name(parsed), f"str and then {_type_name(stored)}" if is_converted else _type_name(stored))
+        # A `Conversion` puts these types into a document only after the model has refused their text.
+        from_store = (
+            f"str (read as {_type_name(stored)})" if isinstance(stored, timedelta | time | datetime) else _type_name(stored)
+        )
+        yield ChangedInput(path, f"{_type_name(parsed)} from the file, but {from_store} from the store", stored)
     elif not is_same(parsed, stored):
-        yield ChangedInput(path, _type_name(parsed), f"another {_type_name(stored)}")
+        yield ChangedInput(path, f"another {_type_name(stored)} from the store than from the file", stored)
 
 
 def _is_reordered(table: Mapping[str, object], stored: Mapping[str, object]) -> bool:

@@ -26,7 +26,7 @@ async def warn_of_hiding_keys(client: Client, values: Mapping[bytes, bytes], pre
             yield key
 
     above = {each for key in values for each in keys_above(key)} - values.keys()
-    existing = await _matching(client, above, lambda key: [Compare(key).value > b""])
+    existing = await keys_with_value(client, above)
     # A JSON object with entries has a quote or white space after its brace.
     tables = await _matching(client, existing, lambda key: [Compare(key).value > b"{", Compare(key).value < b"{#"])
     if below := {key: value for key, value in values.items() if not tables.isdisjoint(keys_above(key))}:
@@ -49,6 +49,11 @@ async def warn_of_hiding_keys(client: Client, values: Mapping[bytes, bytes], pre
             page = await client.get_many(prefix=key + b"/", keys_only=True, limit=_READ_COUNT)
             if staying := {pair.key: b"" for pair in page.pairs if pair.lease is None and pair.key not in values}:
                 warn(f"keys stay in the store, and take precedence over {quoted(key)}: {listed(staying)}; --prune deletes them")
+
+
+async def keys_with_value(client: Client, keys: Collection[bytes]) -> set[bytes]:
+    """Return those of the keys that have a value in the store."""
+    return await _matching(client, keys, lambda key: [Compare(key).value > b""])
 
 
 async def _matching(client: Client, keys: Collection[bytes], condition: Callable[[bytes], list[Comparison]]) -> set[bytes]:

@@ -12,9 +12,10 @@ import click
 from hraft.cli.printing import complain, field, shortened, shown
 from hraft.cli.session import Session, bytes_of, offline, pass_session
 from hraft.cli.store.bulk_write import changes_of, check_sizes, first_with_value, write_keys
-from hraft.cli.store.hiding_keys import warn_of_hiding_keys
+from hraft.cli.store.hiding_keys import keys_with_value, warn_of_hiding_keys
 from hraft.cli.store.hints import can_be_pruned, hint_at_backup, hint_at_prefix, hint_at_undo
 from hraft.cli.store.history_room import HistoryRoom
+from hraft.cli.store.json_tables import with_tables_at
 from hraft.cli.store.key_files.entries import Incomplete, Omitted, Warn, quoted
 from hraft.cli.store.key_files.formats import READERS, WRITTEN_FORMATS, file_in_parts, has_types, read_keys
 from hraft.cli.store.keys import read_input, revision_option
@@ -105,6 +106,10 @@ def import_keys(
             model.check(values)  # The file must be complete, so its errors need no node.
         except ValueError as error:
             session.fail(error)
+    if model is not None and model.ordered_tables and not is_pruning:
+        # JSON that stays in the store would give its order to separate keys. So an OrderedDict that is JSON remains JSON.
+        stored = session.run(partial(keys_with_value, keys=model.ordered_tables))
+        values = with_tables_at(values, bytes_of(prefix), [model.ordered_tables[key] for key in stored])
     omitted = [key for key, value in values.items() if isinstance(value, Omitted)]
     if omitted and (key := session.run(partial(first_with_value, keys=omitted))) is not None:
         raise click.UsageError(f"the file has no values, and would empty {quoted(key)}; run `etcdctl get` without --keys-only")

@@ -8,6 +8,7 @@ from contextlib import suppress
 from datetime import datetime, time
 from decimal import Decimal
 from enum import Enum, auto
+from types import ModuleType
 from typing import Any
 
 from hraft.client.mirrors.settings.models import MISSING, fields_of, is_model, is_same
@@ -24,12 +25,16 @@ class Difference(Enum):
 
 def differences(one: object, other: object, document: object) -> dict[Path, Difference]:
     """Return the places where two instances differ. A path has the names that `document`, the input of `one`, uses."""
-    return dict(_walk(one, other, document, (), set()))
+    try:
+        found = list(_walk(one, other, document, (), set()))
+        return dict(sorted(found, key=lambda each: each[1] is Difference.VALUE))  # At one place, a value outranks an order.
+    except RecursionError:
+        return {} if _is_equal(one, other) else {(): Difference.VALUE}
 
 
-def _walk(one: Any, other: Any, document: object, path: Path, outer: set[int]) -> Iterator[tuple[Path, Difference]]:
-    """`outer` has the ids of the objects that contain `one`, because a nested model may refer to its parent."""
-    if one is other or id(one) in outer:
+def _walk(one: Any, other: Any, document: object, path: Path, visited: set[tuple[int, int]]) -> Iterator[tuple[Path, Difference]]:
+    """`visited` has the ids of the containers that were compared already, because objects may refer to each other."""
+    if one is other or (id(one), id(other)) in visited:
         return
     if type(one) is not type(other):
         yield path, Difference.VALUE
@@ -43,10 +48,9 @@ def _walk(one: Any, other: Any, document: object, path: Path, outer: set[int]) -
         yield path, Difference.VALUE if isinstance(one, OrderedDict) else Difference.ORDER
     if isinstance(one, Mapping) and one.keys() == other.keys() and not _is_equal(set(one), set(other)):
         yield path, Difference.VALUE  # The names are equal but have other types, like 1 and 1.0.
-    outer.add(id(one))
+    visited.add((id(one), id(other)))
     for names, part, other_part in parts:
-        yield from _walk(part, other_part, value_at(document, names), (*path, *names), outer)
-    outer.remove(id(one))
+        yield from _walk(part, other_part, value_at(document, names), (*path, *names), visited)
 
 
 def _parts(one: Any, other: Any, document: object) -> list[tuple[Path, object, object]] | None:
@@ -57,6 +61,11 @@ def _parts(one: Any, other: Any, document: object) -> list[tuple[Path, object, o
         return [((str(name),), one.get(name, MISSING), other.get(name, MISSING)) for name in {**one, **other}]
     if isinstance(one, list | tuple) and len(one) == len(other):
         return [((str(index),), *items) for index, items in enumerate(zip(one, other, strict=True))]
+    # A plain class has no `==`, and that of pydantic's `Secret` ignores the order of a table.
+    kind: Any = type(one)
+    needs_attributes = kind.__eq__ is object.__eq__ or hasattr(kind, "get_secret_value")
+    if needs_attributes and getattr(one, "__dict__", None) and not isinstance(one, Enum | type | ModuleType):
+        return [((), vars(one).get(name, MISSING), vars(other).get(name, MISSING)) for name in {**vars(one), **vars(other)}]
     return None
 
 

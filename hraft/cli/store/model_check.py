@@ -16,7 +16,7 @@ from types import ModuleType
 from typing import Any, TypeVar
 
 from hraft.cli.printing import Printing, complain
-from hraft.cli.store.comparison_report import ComparisonReport, order_warning
+from hraft.cli.store.comparison_report import WAY_OUT, ComparisonReport, order_warning
 from hraft.cli.store.file_comparison import reordered_mappings
 from hraft.cli.store.json_tables import Table, with_whole_tables
 from hraft.cli.store.key_files.entries import Entry, Warn
@@ -25,17 +25,15 @@ from hraft.cli.store.model_variables import Variables, settings_in
 from hraft.cli.store.surviving_tables import with_surviving_tables
 from hraft.client.errors import InvalidSettings
 from hraft.client.mirrors.settings import SettingsReader
+from hraft.client.mirrors.settings.paths import Path
 from hraft.client.mirrors.settings.reader import USE_INIT_SETTINGS, Findings
+from hraft.client.mirrors.settings.reasons import attempt
 from hraft.client.mirrors.settings.sources import Role, ignores_arguments, library_version, only_sources
 from hraft.errors import printable
 
 T = TypeVar("T")
 
 _TEXT_IN_TABLE = "the table is stored as JSON, so its dates, times, inf and nan are read as text"
-_NOT_COMPARED = (
-    "could not compare the keys with the file, because the model's library cannot build this file by itself (as with `5m`, "
-    "names such as db/host, or required fields that only the store has); a validator may get other types than the file has"
-)
 #: Numbers of YAML 1.2 that are strings in YAML 1.1, which PyYAML follows.
 _STRING_FOR_PYYAML = re.compile(rb"-?[0-9]+([eE][-+]|(\.[0-9]+)?[eE])[0-9]+")
 
@@ -115,6 +113,8 @@ class ModelCheck:
             raise ValueError(str(error)) from error
         self._prefix, self._printing, self._warn = prefix, printing, warn
         self._variables: Variables | None = None
+        #: The key and the path of each `OrderedDict` of the file that has separate keys.
+        self.ordered_tables: dict[bytes, Path] = {}
         #: Whether the format of the file has types, its document, and the comparison of its keys with that document.
         self._has_types = False
         self._parsed: dict[str, Any] | None = None
@@ -150,9 +150,10 @@ class ModelCheck:
             result = with_whole_tables(values, self._prefix, self._findings)
             if self._parsed is not None:
                 best = with_surviving_tables(self._reader.model, self._parsed, result, self._prefix, self._findings)
-                result = best.values
+                result, document = best.values, best.findings.conversion.document
+                paths = (tuple(folder.split("/")[:-1]) for folder in document.ordered if folder)
+                self.ordered_tables = {self._prefix + "/".join(path).encode(): path for path in paths}
                 if best.comparison is not None:
-                    document = best.findings.conversion.document
                     self._report_of_comparison = ComparisonReport(
                         best.comparison, _text(self._prefix), self._names(result), self._parsed, document
                     )
@@ -188,7 +189,6 @@ class ModelCheck:
             findings = self._findings({**kept, **of_file}, leases)
         self._warn_of_types(findings, of_file)
         temporary, stored = set(map(_text, expiring)), set(map(_text, kept))
-        file_values = {_text(key): value for key, value in of_file.items()}
 
         def origin(keys: Collection[str]) -> str:
             if len(keys) != 1 or not stored.issuperset(keys):
@@ -211,27 +211,27 @@ class ModelCheck:
                 "UnknownKey", f"{key!r}: the model has no such field{origin([key])}{suggestion}", keys=[key], nearest=nearest
             )
         wrong = report.errors() if report and not findings.errors and not unknown else {}
+        way_out = f"; {WAY_OUT}" if wrong else ""
         reordered = self._reordered_tables(findings, stored)
         for key in reordered:
             if f"{key.removeprefix(_text(self._prefix))}/" in findings.conversion.document.ordered:
                 wrong[key] = f"this OrderedDict would lose the order of the file{origin([key]) if key in stored else ''}"
-        for key, other in findings.hidden.items():
+        hidden = {key: other for key, other in findings.hidden.items() if key not in temporary}
+        for key, other in hidden.items():
             reason = f"it has no effect{origin([key])}, because {other!r} takes precedence{origin([other])}"
-            # An empty table deletes no entries without --prune, and the old form of a setting does no harm if it is hidden.
-            is_lost = key in file_values and file_values[key] != b"{}" and other in stored
-            if key not in temporary and (is_lost or key.startswith(f"{other}/")):
+            if _is_harmful(key, other, of_file, kept):
                 wrong[key] = reason
-            elif key not in temporary:
+            else:
                 self._warn(f"{key!r}: {reason}")
         for key, reason in wrong.items():
             self._report("InvalidSettings", f"{key!r}: {reason}", keys=[key])
         if findings.errors or wrong or unknown:
             counts = f"{len(findings.errors) + len(wrong)} wrong, {len(unknown)} unknown"
-            raise WrongKeys(f"the keys do not fit {self._reader.model.__name__}: {counts}; nothing was written")
+            raise WrongKeys(f"the keys do not fit {self._reader.model.__name__}: {counts}; nothing was written{way_out}")
         if reordered:
             self._warn(order_warning(reordered))
         if self._has_types and report is None:
-            self._warn(_NOT_COMPARED)
+            self._warn_of_missing_comparison()
         values = {name: bytes(value) for name, value in self._names({**kept, **of_file}).items()}
         if self._settings:
             with _running_program(is_trial=True):
@@ -239,6 +239,16 @@ class ModelCheck:
                 if self._variables is not None:
                     self._variables.check_deletions([_text(key[len(self._prefix) :]) for key in deleted])
                     self._variables.compare(values)
+
+    def _warn_of_missing_comparison(self) -> None:
+        with _running_program(is_trial=True):
+            refused = attempt(self._reader.model, self._parsed)[1] if self._parsed is not None else []
+        keys = dict.fromkeys((self._prefix + "/".join(each.path).encode(errors="replace") for each in refused if each.path), b"")
+        cause = f"it refuses or lacks {listed(keys)}" if keys else "an export with names such as db/host is an example"
+        self._warn(
+            f"could not compare the keys with the file, because the model's library cannot build this file by itself ({cause}); "
+            "a validator may get other types than the file has"
+        )
 
     def _warn_of_types(self, findings: Findings, of_file: Mapping[bytes, bytes]) -> None:
         """Warn of the documented differences. Without a comparison, that is each key whose text cannot tell its type."""
@@ -277,6 +287,18 @@ class ModelCheck:
         complain(
             json.dumps({"error": kind, "detail": detail, **fields}) if self._printing.is_json else f"hraft: {printable(detail)}"
         )
+
+
+def _is_harmful(hidden: str, other: str, of_file: Mapping[bytes, bytes], kept: Mapping[bytes, bytes]) -> bool:
+    """Return whether an import must stop because one key hides another."""
+    if hidden.startswith(f"{other}/"):  # A whole table is ignored.
+        return True
+    key, other_key = (each.encode("utf-8", "surrogateescape") for each in (hidden, other))
+    if key not in of_file or other_key not in kept:
+        return False
+    # An empty table deletes no entries without --prune, and two names of one field may have the same value.
+    is_other_name = not other.startswith(f"{hidden}/")
+    return of_file[key] != b"{}" and not (is_other_name and of_file[key] == kept[other_key])
 
 
 def _text(key: bytes) -> str:

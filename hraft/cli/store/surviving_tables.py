@@ -6,9 +6,10 @@ from collections.abc import Callable, Mapping
 from itertools import islice
 from typing import Any, NamedTuple
 
-from hraft.cli.store.file_comparison import Comparison, compare, folder_of, reordered_mappings
+from hraft.cli.store.file_comparison import FileComparison, compare, reordered_mappings
 from hraft.cli.store.json_tables import with_tables_at
-from hraft.client.mirrors.settings.paths import Path, value_at
+from hraft.cli.store.key_files.nested import Typed, has_timestamp
+from hraft.client.mirrors.settings.paths import Path, folder_of, value_at
 from hraft.client.mirrors.settings.reader import Findings
 
 
@@ -18,12 +19,13 @@ class Candidate(NamedTuple):
     values: dict[bytes, bytes]
     findings: Findings
     #: None if the model's library cannot build the file by itself.
-    comparison: Comparison | None
+    comparison: FileComparison | None
     #: Each `OrderedDict` that loses its order.
     unordered: list[Path]
 
     @property
-    def faults_count(self) -> tuple[int, int]:
+    def faults(self) -> tuple[int, int]:
+        """The number of keys that the model refuses, and the number of wrong values."""
         return len(self.findings.errors), len(self.unordered) + len(self.comparison.wrong if self.comparison else ())
 
 
@@ -44,7 +46,8 @@ def with_surviving_tables(
         document = findings.conversion.document
         doubts = [key.removeprefix(prefix.decode("utf-8", "surrogateescape")) for key in findings.doubts]
         unordered = [path for path in reordered_mappings(parsed, document) if folder_of(path) in document.ordered]
-        return Candidate(keys, findings, compare(model, parsed, findings.conversion, doubts), unordered)
+        timestamps = ["/".join(value.path) for value in keys.values() if isinstance(value, Typed) and has_timestamp(value)]
+        return Candidate(keys, findings, compare(model, parsed, findings.conversion, doubts, timestamps), unordered)
 
     best = candidate(values)
     while paths := _suspect_tables(parsed, best):
@@ -54,7 +57,7 @@ def with_surviving_tables(
         readable = {path for path in paths if isinstance(value_at(content, path), dict)}
         if readable != paths:
             other = candidate(with_tables_at(best.values, prefix, readable))
-        if other.faults_count >= best.faults_count:
+        if other.faults >= best.faults:
             break
         best = other
     return best

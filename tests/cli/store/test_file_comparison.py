@@ -11,8 +11,19 @@ from types import SimpleNamespace
 from typing import Annotated, Any
 
 import pytest
-from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, PrivateAttr, create_model, model_validator
+from pydantic import (
+    AfterValidator,
+    AliasChoices,
+    BaseModel,
+    BeforeValidator,
+    Field,
+    PrivateAttr,
+    Secret,
+    create_model,
+    model_validator,
+)
 
+from hraft.cli.store.file_comparison import compare
 from hraft.cli.store.instance_differences import Difference, differences
 from hraft.client.mirrors.settings import SettingsReader
 from tests.cli.cli_doubles import run
@@ -52,7 +63,7 @@ def test_a_differing_value_is_refused_with_both_types_and_without_the_value(stor
     code, messages = store.imports(create_model("M", retention=(Days, ...), size=(int, 1)), {"retention": 4711, "size": 2})
     assert (2, {}) == (code, store.keys)
     assert "'p/retention': its value would differ" in messages
-    assert "gets int from the file, but str and then timedelta from the store" in messages
+    assert "gets int from the file, but str (read as timedelta) from the store" in messages
     assert "4711" not in messages
     assert "p/size" not in messages
 
@@ -81,9 +92,9 @@ class Computed(BaseModel):
 
 
 def test_a_documented_difference_and_its_consequences_are_a_warning(store):
-    assert (0, "hraft: warning: 'p/verify': it is read as text, because its field allows text\n") == store.imports(
-        Computed, {"verify": False}
-    )
+    code, messages = store.imports(Computed, {"verify": False})
+    assert (0, 1) == (code, messages.count("warning"))
+    assert "'p/verify': it is read as text, because its field allows text; the program gets another value" in messages
 
 
 def test_a_documented_difference_does_not_excuse_another_one(store):
@@ -147,6 +158,7 @@ def test_a_file_that_the_library_cannot_build_is_imported_with_a_warning(store, 
     store.node.set({"p/name": "stored"})
     code, messages = store.imports(create_model("M", wait=(timedelta, None), db=(Db, Db()), name=(str, ...)), file)
     assert (0, 1, True) == (code, messages.count("warning"), "could not compare" in messages)
+    assert "p/wait" in messages or "db/host" in messages or "p/name" in messages
 
 
 def test_a_file_without_types_is_not_expected_to_be_compared(store):
@@ -168,8 +180,8 @@ def test_an_ordered_dict_keeps_its_order_and_other_tables_their_keys(store, wait
 def test_an_ordered_dict_in_byte_order_keeps_its_keys_unless_stored_json_would_reorder_it(store):
     model, in_order = create_model("M", rules=(OrderedDict[str, str], ...)), dict(sorted(RULES.items()))
     store.imports(model, {"rules": RULES})
-    code, messages = store.imports(model, {"rules": in_order})
-    assert (2, True) == (code, "'p/rules': this OrderedDict would lose the order of the file (it is only in" in messages)
+    assert (0, "") == store.imports(model, {"rules": in_order})
+    assert (["rules"], ["default", "vip"]) == (list(store.keys), list(store.value(model).rules))
     assert (0, "") == store.imports(model, {"rules": in_order}, "--prune")
     assert ["rules/default", "rules/vip"] == list(store.keys)
 
@@ -252,3 +264,76 @@ def test_an_instance_that_refers_to_itself_is_compared():
 )
 def test_a_file_that_was_copied_from_a_page_gets_advice(store, kind, text, advice):
     assert advice in store.imports(None, text, kind=kind)[1]
+
+
+class Policy:
+    def __init__(self, keep):
+        self.keep = keep
+
+
+def test_an_object_without_its_own_comparison_is_compared_by_its_attributes(store):
+    spec = create_model("Spec", keep=(Days, ...))
+    model = create_model("M", policy=(Annotated[spec, AfterValidator(lambda found: Policy(found.keep))], ...))
+    code, messages = store.imports(model, {"policy": {"keep": 30}})
+    assert (2, True) == (code, "'p/policy/keep'" in messages)
+    assert (0, "") == store.imports(model, {"policy": {"keep": "P30D"}})
+
+
+def test_a_date_of_yaml_gets_a_warning_if_a_validator_depends_on_its_type(store):
+    in_utc = BeforeValidator(lambda value: value.replace(tzinfo=timezone.utc) if isinstance(value, datetime) else value)
+    code, messages = store.imports(
+        create_model("M", at=(Annotated[datetime, in_utc], ...)), "at: 2027-01-01 10:00:00", kind="yaml"
+    )
+    assert (0, True) == (code, "'p/at': the model gets the date or time as a string" in messages)
+    assert (0, "") == store.imports(create_model("M", at=(str, ...)), "at: 2027-01-01", kind="yaml")
+    assert (0, "") == store.imports(create_model("M", at=(str, ...)), "at: 2027-13-45", kind="yaml")
+
+
+def test_a_value_that_is_computed_from_the_digits_of_a_decimal_gets_a_warning(store):
+    class Price(BaseModel):
+        price: Decimal
+        label: str = ""
+
+        @model_validator(mode="after")
+        def describe(self):
+            self.label = f"{self.price} EUR"
+            return self
+
+    code, messages = store.imports(Price, "price = 19.90", kind="toml")
+    assert (0, True, "19.90 EUR") == (code, "keeps its digits" in messages, store.value(Price).label)
+
+
+@pytest.mark.parametrize("odd_call", range(1, 6))
+def test_a_default_that_is_rarely_different_is_not_compared(store, odd_call):
+    calls = itertools.count(1)
+    model = create_model("M", canary=(bool, Field(default_factory=lambda: next(calls) == odd_call)), size=(int, 1))
+    assert (0, "") == store.imports(model, {"size": 2})
+
+
+def test_two_names_of_a_field_with_the_same_value_do_not_stop_the_import(store):
+    model = create_model("M", size=(int, Field(validation_alias=AliasChoices("new", "old"))))
+    store.node.set({"p/new": "2"})
+    assert (0, 2) == (store.imports(model, {"old": 2})[0], store.imports(model, {"old": 3})[0])
+
+
+def test_an_integer_that_python_does_not_convert_is_no_traceback(store):
+    assert 2 == store.imports(Db, '{"port": %s}' % ("9" * 5000))[0]
+
+
+def test_a_secret_table_that_loses_its_order_is_named(store):
+    assert "byte order: 'p/rules'" in store.imports(create_model("M", rules=(Secret[dict[str, str]], ...)), {"rules": RULES})[1]
+
+
+def test_a_list_that_is_computed_from_a_table_blames_each_entry_once():
+    class Waits(BaseModel):
+        waits: dict[str, Days]
+        seconds: list[float] = []
+
+        @model_validator(mode="after")
+        def total(self):
+            self.seconds = [wait.total_seconds() for wait in self.waits.values()]
+            return self
+
+    findings = SettingsReader(Waits, "").check({f"waits/{number}": b"1" for number in range(10)})
+    comparison = compare(Waits, {"waits": dict.fromkeys("0123456789", 1)}, findings.conversion, (), ())
+    assert 20 == sum(map(len, comparison.wrong.values()))

@@ -154,7 +154,8 @@ def test_a_model_can_be_of_the_whole_store(node):
 
 def test_a_doubt_is_one_warning(node):
     result, _ = node.imports({"name": "a", "verify": False}, *MODEL, "--prune")
-    assert "hraft: warning: 'p/verify': it is read as text, because its field allows text\n" == warnings(result)
+    doubt = "it is read as text, because its field allows text; the program gets another value than from the file"
+    assert f"hraft: warning: 'p/verify': {doubt}\n" == warnings(result)
     assert 0 == result.exit_code
 
 

@@ -5,11 +5,12 @@ import difflib
 import itertools
 import re
 from datetime import timedelta
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 import msgspec
 import pytest
 from pydantic import AliasChoices, AliasPath, BaseModel, BeforeValidator, Field, create_model, model_validator
+from pydantic_settings import BaseSettings
 
 from hraft.client.mirrors.settings import SettingsReader
 
@@ -213,3 +214,41 @@ def test_extra_values_beside_an_alias_path_have_the_types_of_json():
 @pytest.mark.parametrize("text", ["^GET ", "[123]"])
 def test_a_regular_expression_is_read_as_it_is_written(text):
     assert text == read(create_model("M", match=(re.Pattern, ...)), {"match": text})[0].match.pattern
+
+
+def test_an_open_type_below_an_alias_path_has_the_type_of_json():
+    annotations = {"verify": bool | str, "options": dict[str, Any], "name": int | str, "db": Db}
+    model = create_model(
+        "M", **{name: (kind, Field(validation_alias=AliasPath("tls", name))) for name, kind in annotations.items()}
+    )
+    table = {"verify": False, "options": {"debug": False, "a": {"b": None}}, "name": "true", "db": {"pool": {"least": 1}}}
+    keys = {"verify": "false", "options/debug": "false", "options/a/b": "null", "name": "true", "db/pool/least": "1"}
+    assert (model(tls=table), []) == read(model, {f"tls/{name}": text for name, text in keys.items()})
+
+
+def test_keys_of_an_alias_path_take_precedence_over_null():
+    model = create_model("M", port=(int, Field(1, validation_alias=AliasPath("db", "port"))))
+    assert 2 == read(model, {"db": "null", "db/port": "2"})[0].port
+
+
+def test_keys_that_choose_another_model_of_a_union_replace_its_json():
+    disk = create_model("Disk", __config__={"extra": "forbid"}, kind=(Literal["disk"], ...), path=(str, ""))
+    s3 = create_model("S3", __config__={"extra": "forbid"}, kind=(Literal["s3"], ...), bucket=(str, ""))
+    model = create_model("M", backup=(create_model("Backup", store=(disk | s3, ...)), ...))
+    keys = {"backup": '{"store": {"kind": "disk", "path": "a"}}', "backup/store/kind": "s3", "backup/store/bucket": "b"}
+    assert s3(kind="s3", bucket="b") == read(model, keys)[0].backup.store
+
+
+@pytest.mark.parametrize("names", [("page_size", "PAGE_SIZE"), ("Page_Size", "PAGE_SIZE")])
+def test_a_key_that_differs_only_in_case_from_the_one_that_is_read_is_reported(names):
+    class Settings(BaseSettings):
+        page_size: int = 0
+
+    value, warnings = read(Settings, {name: str(number) for number, name in enumerate(names, 1)})
+    ignored = [name for number, name in enumerate(names, 1) if number != value.page_size]
+    assert ignored and all(f"'web/{name}'" in " ".join(each.partition(", because")[0] for each in warnings) for name in ignored)
+
+
+def test_a_missing_field_is_not_blamed_on_the_null_that_its_neighbor_hides():
+    model = create_model("M", tls=(create_model("Tls", cert=(str, ...), key=(str, "")) | None, None))
+    assert ("web/tls/cert",) == read(model, {"tls": "null", "tls/key": "a"})[0].keys

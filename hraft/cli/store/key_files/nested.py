@@ -46,7 +46,9 @@ class NonString(Typed):
 
 
 class Timestamp(str):
-    """A date or a time without quotes in YAML. hraft keeps its text, but the YAML library of a program would convert it."""
+    """A date or a time without quotes in YAML. hraft stores its text, but the YAML library of a program would return `value`."""
+
+    value: date
 
 
 def parsed_document(values: Collection[bytes]) -> dict[str, Any] | None:
@@ -56,7 +58,10 @@ def parsed_document(values: Collection[bytes]) -> dict[str, Any] | None:
         if not isinstance(value, Typed) or not value.path:
             return None
         document[value.path[0]] = value.root
-    return {name: _with_python_types(root) for name, root in document.items()}
+    try:
+        return {name: _with_python_types(root) for name, root in document.items()}
+    except ValueError:  # An integer has more digits than Python converts.
+        return None
 
 
 def _with_python_types(value: Any) -> Any:
@@ -67,7 +72,7 @@ def _with_python_types(value: Any) -> Any:
     if isinstance(value, msgspec.Raw):
         digits = bytes(value)
         return int(digits) if digits.lstrip(b"-").isdigit() else float(digits)
-    return str(value) if isinstance(value, Timestamp) else value
+    return value.value if isinstance(value, Timestamp) else value
 
 
 def has_timestamp(value: Typed) -> bool:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any, Final, NoReturn
 
 import msgspec
@@ -217,7 +218,12 @@ def _value_of(node: yaml.Node, doubts: dict[str, None]) -> Any:
         meaning = "a truth value; write true or false" if kind == "bool" else "a number; write it as in JSON"
         words = f"the value stays text as it is written, but other programs read {meaning}, or put it in quotes"
         doubts[f"line {node.start_mark.line + 1}: {words}"] = None
-    return Timestamp(text) if kind == "timestamp" else text
+    if kind == "timestamp" and isinstance(node, yaml.ScalarNode):
+        with suppress(ValueError, AttributeError):  # It is not a valid date.
+            timestamp = Timestamp(text)
+            timestamp.value = yaml.constructor.SafeConstructor().construct_yaml_timestamp(node)
+            return timestamp
+    return text
 
 
 def _text_of(node: yaml.Node) -> str:

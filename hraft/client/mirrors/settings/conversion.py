@@ -11,7 +11,7 @@ from typing import Any
 
 from hraft.client.mirrors.settings.documents import AS_TEXT, Document, Knowledge, Values
 from hraft.client.mirrors.settings.offers import Offer, by_name
-from hraft.client.mirrors.settings.paths import Path, differing_paths, folders_of
+from hraft.client.mirrors.settings.paths import Path, differing_paths, folder_of, folders_of
 from hraft.client.mirrors.settings.reasons import IS_MISSING, Mismatch, attempt, mismatches
 
 _IS_NEEDED = "it is missing, and a validator has changed the value that the default of its model was given; set this key, too"
@@ -100,12 +100,12 @@ class Conversion:
     def _next_tries(self, of_members: Iterable[Mismatch]) -> set[str]:
         """Return the keys whose second try may mend what is wrong."""
         missing = (each for each in (*self.wrong, *of_members) if each.reason == IS_MISSING)
-        incomplete = {folder for each in missing for folder in folders_of(_folder(each.path))}
+        incomplete = {folder for each in missing for folder in folders_of(folder_of(each.path))}
         keys = {key for key, folder in self.document.left_missing.items() if folder in incomplete}
         if not self.wrong or not self.document.respellable:
             return keys
         # A `BaseSettings` reports the name of the field, in whichever case the key has it.
-        places = {_folder(each.path).lower() for each in self.wrong}
+        places = {folder_of(each.path).lower() for each in self.wrong}
         above = {folder for place in places for folder in folders_of(place)}
         texts = ((key, key.lower()) for key in self.document.respellable)
         return keys | {key for key, lower in texts if f"{lower}/" in above or not places.isdisjoint(folders_of(lower))}
@@ -115,7 +115,7 @@ class Conversion:
         if other.wrong:
             # An error within an extra value is about its type, and not about a field that a validator has filled.
             of_extras = {f"{key}/" for key in self.document.extras}
-            is_of_field = all(of_extras.isdisjoint(folders_of(_folder(each.path))) for each in other.wrong)
+            is_of_field = all(of_extras.isdisjoint(folders_of(folder_of(each.path))) for each in other.wrong)
             is_better = is_of_field and (not self.wrong or bool(other.blamed))
         else:
             differences = differing_paths(self.instance, other.instance)
@@ -200,7 +200,7 @@ class Conversion:
             keys.setdefault(offer.key.removesuffix(offer.name), []).extend(offer.keys)
         every = [key for some in keys.values() for key in some]
         for mismatch in wrong:
-            nearest = next((keys[folder] for folder in folders_of(_folder(mismatch.path)) if folder in keys), every)
+            nearest = next((keys[folder] for folder in folders_of(folder_of(mismatch.path)) if folder in keys), every)
             self.blamed.setdefault(mismatch, nearest)
 
     def _without(self, offers: Sequence[Offer]) -> tuple[Any, list[Mismatch]]:
@@ -260,13 +260,9 @@ def _is_same_refusal(wrong: Iterable[Mismatch], of_unknown_name: Iterable[Mismat
     def words(mismatches: Iterable[Mismatch]) -> dict[str, set[str]]:
         by_place: dict[str, set[str]] = {}
         for each in mismatches:
-            place, reason = (re.sub(_UNKNOWN, "", text, flags=re.IGNORECASE) for text in (_folder(each.path), each.reason))
+            place, reason = (re.sub(_UNKNOWN, "", text, flags=re.IGNORECASE) for text in (folder_of(each.path), each.reason))
             by_place.setdefault(place, set()).update(re.findall(r"\w+", reason))
         return by_place
 
     own, unknown = words(wrong), words(of_unknown_name)
     return own.keys() == unknown.keys() and all(unknown[place] <= own[place] for place in own)
-
-
-def _folder(path: Path) -> str:
-    return "".join(f"{name}/" for name in path)

@@ -58,7 +58,7 @@ def coordination_keys(
             entries = None if folder in document.models else document.mappings.get(folder)
             if name not in document.used or name in document.used_as_extra:
                 omitted.add(name)
-            elif entries is not None and not entries.containers:
+            elif entries is not None and entries.takes_plain_values:
                 in_mappings.add(name)
             elif folder not in document.models:
                 omitted.add(name)

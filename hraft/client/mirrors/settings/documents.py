@@ -37,7 +37,7 @@ from hraft.client.mirrors.settings.models import (
     pydantic_config,
     tag_of,
 )
-from hraft.client.mirrors.settings.offers import Offer
+from hraft.client.mirrors.settings.offers import Offer, guessed
 from hraft.client.mirrors.settings.paths import value_at
 from hraft.client.mirrors.settings.reasons import attempt
 from hraft.client.mirrors.settings.sources import collected
@@ -66,6 +66,7 @@ class Knowledge:
         self._names: dict[int, tuple[Any, tuple[frozenset[str], tuple[str, ...]]]] = {}
         self._defaults: dict[tuple[int, int, int], tuple[Field, object]] = {}
         self._variants: dict[tuple[type, str], bool] = {}
+        self._preferred: dict[tuple[type, tuple[str, ...]], str | None] = {}
         self._arguments: dict[tuple[int, type], tuple[object, dict[str, object]]] = {}
 
     def spelling(self, annotation: Any) -> Spelling:
@@ -105,6 +106,13 @@ class Knowledge:
                     found.setdefault(attributes[name.lower()], []).append(name)
         return found
 
+    def preferred_variant(self, model: Any, names: tuple[str, ...]) -> str | None:
+        """Return the name that a `BaseSettings` reads if it gets one field under several names."""
+        if (model, names) not in self._preferred:
+            arrived = collected(model, {name: name for name in names})
+            self._preferred[model, names] = next((name for name in names if name in arrived.values()), None)
+        return self._preferred[model, names]
+
     def arguments(self, default: object, model: type) -> dict[str, object]:
         if (id(default), model) not in self._arguments:
             self._arguments[id(default), model] = default, arguments_of(default, model)
@@ -122,6 +130,9 @@ class _Place(NamedTuple):
     #: The default of the field, and what the environment and the other sources of a `BaseSettings` say about it.
     default: Callable[[], object] = lambda: MISSING
     environment: Callable[[], list[Any]] = list
+    #: Whether an `AliasPath` leads here. Where the annotation leaves the type open, such as `bool | str` or `Any`, the value then
+    #: has the type that its text has in JSON, and a default instance does not apply. Released programs rely on that.
+    is_below_alias_path: bool = False
 
 
 class Member(NamedTuple):
@@ -199,6 +210,10 @@ class Document:
         """
         containers = spelling.containers or ([dict] if spelling.is_any else [])
         found = MISSING if own is None else spelling.read(own)
+        if place.is_below_alias_path and own is not None and isinstance(found, str) and spelling.may_be_other(found):
+            typed = guessed(own, is_typed=True)
+            if spelling.is_any or type(typed) in spelling.kinds or typed in spelling.choices:
+                found = typed
         if below and spelling.is_any and isinstance(found, str) and isinstance(table := decoded(found), dict):
             found = table
         if own is not None:
@@ -215,6 +230,8 @@ class Document:
             place = place._replace(default=lambda: MISSING)
         folder, given = f"{place.key}/", found if isinstance(found, dict) else {}
         container = containers[0] if len(containers) == 1 else self._choose(containers, folder, below, place, given)
+        if own is None and given and self._tagged(containers, lambda name, _: given.get(name, MISSING)) not in (None, container):
+            given = {}  # The keys have chosen another model of the union than the outer JSON describes.
         offers_count = len(self.offers)
         document = self._below(container, folder, below, place, given)
         if len(containers) > 1 and is_pydantic(container) and isinstance(default := place.default(), container):
@@ -316,10 +333,11 @@ class Document:
         """Add the entries of a mapping. A slash leads into an entry if that can be a model or mapping, or else is in its name."""
         self.mappings[folder] = spelling
         groups: dict[str, dict[str, bytes]] = {}
+        has_tables = spelling.containers or (spelling.is_any and place.is_below_alias_path)
         models = cache(lambda: _entries_with_model(spelling, values))
         for key, value in values.items():
-            name, slash, rest = key.partition("/") if spelling.containers else (key, "", "")
-            if slash and value == b"null" and _takes_null_for_model(spelling) and name not in models():
+            name, slash, rest = key.partition("/") if has_tables else (key, "", "")
+            if slash and value == b"null" and spelling.containers and _takes_null_for_model(spelling) and name not in models():
                 name, slash = key, ""
             if name or not slash:
                 groups.setdefault(name, {}).update({rest: value} if slash else {})
@@ -327,7 +345,7 @@ class Document:
                 self.undecided.add(folder + key)
         tables = {name for name, item in document.items() if name and isinstance(item, dict)} if spelling.is_any else ()
         for name, below in groups.items():
-            entry = _Place(folder + name, place.is_in_pydantic, place.may_rename)
+            entry = _Place(folder + name, place.is_in_pydantic, place.may_rename, is_below_alias_path=place.is_below_alias_path)
             item = self._value(spelling, entry, values.get(name), below, given.get(name, MISSING))
             if item is MISSING:
                 continue
@@ -350,7 +368,7 @@ class Document:
         if (tag := tag_of(model)) is not None and tag[0] not in document:
             document[tag[0]] = Spelling(Literal[tag[1]]).read(values[tag[0]]) if tag[0] in values else tag[1]
             self.used.add(folder + tag[0])
-        default = place.default()
+        default = MISSING if place.is_below_alias_path else place.default()
         arguments = self._knowledge.arguments(default, model) if is_model(model) and isinstance(default, class_of(model)) else {}
         fields: Sequence[Field] = fields_of(model)
         of_sources: Callable[[], dict[str, Any]] = dict
@@ -363,7 +381,7 @@ class Document:
             fields = [*tables, *fields]
             names = {*(table.key for table in tables), *(name for some in variants.values() for name in some)}
             others = {key: value for key, value in values.items() if key.partition("/")[0] not in names}
-        offered = self._offer(model, folder, others, place, document, has_alias_table=bool(tables))
+        offered = self._offer(model, folder, others, place, document, has_alias_table=bool(tables) or place.is_below_alias_path)
         may_be_renamed = bool(offered) and place.may_rename
         if has_sources:
             # Plain values come first, because a source may depend on them, for example to choose its file.
@@ -381,7 +399,14 @@ class Document:
                 sources = (each for each in (*place.environment(), of_sources()) if isinstance(each, Mapping))
                 return [source[name] for source in sources for name in field.names if name in source]
 
-            inner = _Place(folder + first, is_in_pydantic, place.may_rename, field_default, environment)
+            inner = _Place(
+                folder + first,
+                is_in_pydantic,
+                place.may_rename,
+                field_default,
+                environment,
+                place.is_below_alias_path or field in tables,
+            )
             self._fill(field, spelling, inner, folder, values, document, given)
             if _is_set(field, document):
                 continue
@@ -403,8 +428,8 @@ class Document:
                     self.left_missing[inner.key] = folder
                     continue
                 document[first] = self._below(spelling.kinds[0], f"{inner.key}/", {}, inner)  # Its fields may have defaults.
-        if has_alternative_names(model):
-            self._note_hidden_names(model, folder, values, document)
+        if variants or has_alternative_names(model):
+            self._note_hidden_names(model, fields, folder, values, document)
         return document
 
     def _fill(
@@ -436,11 +461,15 @@ class Document:
             if (item := self._value(spelling, own_place, values.get(name), below, in_json)) is not MISSING:
                 document[name], is_filled = item, True
 
-    def _note_hidden_names(self, model: Any, folder: str, values: Values, document: _Json) -> None:
+    def _note_hidden_names(self, model: Any, fields: Sequence[Field], folder: str, values: Values, document: _Json) -> None:
         """Note the keys of each field that has values under several names. pydantic reads only the first name that it finds."""
         read, hidden = set[str](), dict[str, str]()
-        for field in fields_of(model):
+        for field in fields:
             present = [key_of(path) for path in field.lookups if value_at(document, names_of(path)) is not MISSING]
+            # A `BaseSettings` also takes a name in another case.
+            names = tuple(name for name in document if name in field.names)
+            if len(names) > max(1, len(present)) and (preferred := self._knowledge.preferred_variant(model, names)):
+                present = [preferred, *(name for name in names if name != preferred)]
             read.update(present[:1])
             hidden.update((name, present[0]) for name in present[1:])
         for name in hidden.keys() - read:

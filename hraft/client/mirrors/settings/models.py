@@ -248,7 +248,7 @@ def _annotation_along(leaves: list[tuple[AliasPath, Any]], depth: int) -> Any:
     if any(isinstance(part, int) for part in parts):
         first, *others = annotations.values()
         return list[first] if all(each == first for each in others) else list  # type: ignore[valid-type]
-    return TypedDict("AliasTable", annotations, total=False)  # type: ignore[operator]
+    return TypedDict("AliasTable", annotations, total=False) | None  # type: ignore[operator]
 
 
 @lru_cache(_MODELS_COUNT)

@@ -37,7 +37,7 @@ class Offer(NamedTuple):
 
     @property
     def is_null(self) -> bool:
-        return _guessed(self.values.get("", b""), is_typed=True) is None
+        return guessed(self.values.get("", b""), is_typed=True) is None
 
     def typed_keys(self) -> list[str]:
         """Return the keys whose values are in the document as something other than text."""
@@ -61,7 +61,7 @@ class Offer(NamedTuple):
     def put(self, is_typed: bool = True) -> None:
         """Add the part to the document. Without `is_typed`, numbers, truth values and null stay text."""
         if len(self.values) == 1 and "" in self.values:
-            self.table[self.name] = _guessed(self.values[""], is_typed)
+            self.table[self.name] = guessed(self.values[""], is_typed)
             return
         if isinstance(self.in_json, dict):
             self.table[self.name] = copied(self.in_json)
@@ -72,7 +72,7 @@ class Offer(NamedTuple):
                     break  # A document cannot have both a value and a table.
                 table = inner
             else:
-                table[last] = _guessed(self.values[rest], is_typed)
+                table[last] = guessed(self.values[rest], is_typed)
 
     def withdraw(self) -> object:
         """Remove the part from the document, and return it."""
@@ -87,7 +87,7 @@ def by_name(offers: Iterable[Offer]) -> list[list[Offer]]:
     return list(groups.values())
 
 
-def _guessed(value: bytes, is_typed: bool) -> object:
+def guessed(value: bytes, is_typed: bool) -> object:
     """Return what a file most likely had, if `hraft import` has written this value."""
     try:
         text = value.decode()

@@ -21,6 +21,11 @@ def folders_of(key: str) -> list[str]:
     return [*folders, ""]
 
 
+def folder_of(path: Path) -> str:
+    """Return the folder of the keys below a path, with its last slash."""
+    return "".join(f"{name}/" for name in path)
+
+
 def value_at(document: object, path: Path) -> object:
     """Return a part of a document, or MISSING."""
     for name in path:

@@ -183,6 +183,8 @@ class SettingsReader(Generic[Model]):
         self, conversion: Conversion, mismatch: Mismatch, index: KeyIndex, changed: Collection[str] | None = None
     ) -> InvalidSettings:
         reason, suspects = mismatch.reason, _suspects(mismatch, index, changed)
+        if reason == IS_MISSING and suspects[0] in conversion.document.hidden:
+            suspects = ["/".join(mismatch.path)]
         if mismatch in conversion.blamed:
             blamed = conversion.blamed[mismatch]
             suspects = [key for key in suspects if key in blamed] or sorted(blamed)

@@ -56,6 +56,7 @@ class Spelling:
         #: Whether some kinds, such as a Path, take text as it is; and whether some take other values.
         self._takes_text = any(not self._is_structured(kind) for kind in others)
         self._takes_others = self.is_any or any(self._is_structured(kind) for kind in self._scalars if kind is not NoneType)
+        self.takes_plain_values = any(kind is not NoneType and kind not in self.containers for kind in self.kinds)
         self.is_only_text = self._takes_text and not self._takes_others
 
     def _is_structured(self, kind: Any) -> bool:
