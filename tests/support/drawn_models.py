@@ -12,7 +12,9 @@ import sys
 import warnings
 from contextlib import suppress
 from copy import deepcopy
+from datetime import timedelta
 from itertools import count
+from random import Random
 from types import ModuleType, new_class
 from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
 from unittest import mock
@@ -26,8 +28,7 @@ from pydantic_settings import BaseSettings
 
 from hraft import InvalidSettings
 from hraft.cli.store.key_files.formats import read_keys
-from hraft.cli.store.key_files.nested import String
-from hraft.client.mirrors.settings import SettingsReader
+from tests.support.mirrored_store import PREFIX, WITH_MODEL, MirroredStore
 
 T = TypeVar("T")
 BOTH = (True, False)
@@ -107,12 +108,20 @@ class Kind(NamedTuple):
 
 
 SCALARS = (
-    Kind(str, lambda: "default", ("rotated", " 5", "true")),
+    Kind(str, lambda: "default", ("rotated", " 5", "true", "123456")),
     Kind(int, lambda: 1, (7,)),
     Kind(bool, lambda: True, (False,)),
     Kind(float | None, lambda: 1.0, (None, 2.5)),
     Kind(list[str], list, (["a", "b"],)),
-    Kind(dict[str, int], dict, ({"a": 2},)),
+    Kind(dict[str, int], dict, ({"a": 2, "b": 1, "c": 3},)),
+    Kind(timedelta, timedelta, (30,)),
+)
+#: The results of these validators depend on the type of their input.
+SENSITIVE = (
+    Kind(Annotated[int, pydantic.BeforeValidator(lambda mode: int(mode, 8) if isinstance(mode, str) else mode)], int, (7, "640")),
+    Kind(
+        Annotated[float, pydantic.BeforeValidator(lambda part: part / 100 if isinstance(part, int) else part)], float, (0.5, 50)
+    ),
 )
 
 
@@ -153,7 +162,7 @@ def _kind(draw, is_pydantic, depth):
     forms = ["scalar", "scalar", "model", "model", "mapping", "optional", "union", *["root", "plain"] * is_pydantic]
     form = draw(st.sampled_from(forms)) if depth else "scalar"
     if form == "scalar":
-        return draw(st.sampled_from(SCALARS))
+        return draw(st.sampled_from(SCALARS * 3 + SENSITIVE * is_pydantic))
     if form == "plain":  # The annotation says text, and the validator takes a table.
         return Kind(
             Annotated[str, pydantic.PlainValidator(lambda table: json.dumps(table, sort_keys=True))],
@@ -297,10 +306,10 @@ def _documents(kind, is_read):
 
 
 def _shown(value):
-    """Return the types and contents of the fields. Extra values are left out, because keys without a field have no type."""
+    """Return the types, contents and order of the fields. Extra values are left out, because their keys have no type."""
     kind = type(value)
     if isinstance(value, dict):
-        return {name: _shown(item) for name, item in value.items()}
+        return kind, [(name, _shown(item)) for name, item in value.items()]
     if isinstance(value, pydantic.BaseModel):
         names = list(kind.model_fields)
     elif dataclasses.is_dataclass(value):
@@ -308,6 +317,44 @@ def _shown(value):
     else:
         names = getattr(value, "__struct_fields__", None)
     return repr(value) if names is None else (kind, {name: _shown(getattr(value, name, None)) for name in names})
+
+
+def _contains(value, text):
+    """Return whether any part of an instance has this text, including its extra values."""
+    if isinstance(value, dict):
+        return any(_contains(part, text) for entry in value.items() for part in entry)
+    if not isinstance(_shown(value), tuple):
+        return text in repr(value)
+    fields = {name: getattr(value, name, None) for name in _shown(value)[1]}
+    return _contains(fields | getattr(value, "__dict__", {}) | (getattr(value, "model_extra", None) or {}), text)
+
+
+def _mirrored(model, document):
+    """Write the keys of a document in a random order. Return the value or the error of a new mirror, and its log.
+
+    A mirror that has followed the writes must have the same value.
+    """
+    text = json.dumps(document)
+    keys = list(read_keys(text.encode(), "a.json", None, id).items())
+    Random(text).shuffle(keys)
+    with MirroredStore() as store:
+        running = None
+        with suppress(InvalidSettings):  # The model has required fields.
+            running = store.mirror(model)
+        for name, value in keys:
+            store.put(name.decode(), value)
+        earlier_count = len(store.log)
+        found = store.new_value(model)
+        if running is not None and not isinstance(found, InvalidSettings):
+            assert _shown(found) == _shown(running.value), f"a running mirror differs from a new one for {keys}"
+        return found, " ".join(store.log[earlier_count:])
+
+
+def _imported(model, document):
+    """Return the value of a mirror after `import --model`, or None after a refusal, and the messages of the command."""
+    with MirroredStore() as store:
+        outcome = store.imports(json.dumps(document), "json", *WITH_MODEL, model=model)
+        return None if outcome.exit_code else _shown(store.new_value(model)), outcome.messages
 
 
 def judge(kind, is_pydantic):
@@ -330,19 +377,20 @@ def judge(kind, is_pydantic):
 
     def of_mirror(document):
         """Return the value, and the messages. Only the check of an import knows whether `true` was a string."""
-        keys = {key.decode(): value for key, value in read_keys(json.dumps(document).encode(), "a.json", None, id).items()}
-        reader = SettingsReader(model, "web/")
-        found = reader.read(keys, list(keys))
+        found, log = _mirrored(model, document)
         if isinstance(found, InvalidSettings):
             return None, str(found)
+        if "unheard" in json.dumps(document):
+            assert "unheard'" in log or _contains(found, "unheard"), f"an unknown key in {document} is neither read nor logged"
         if _shown(found) == of_library(document):
             return _shown(found), ""
         with suppress(Exception):  # Keys are text, so a mirror is never strict. That can change the model of a union.
             if _shown(found) == _shown(model.__pydantic_validator__.validate_python(deepcopy(document), strict=False)):
                 return of_library(document), ""
-        strings = [key for key, value in keys.items() if isinstance(value, String)]
-        findings = reader.check(keys, strings, keys.keys() - strings)
-        return _shown(found), " ".join([*reader.warnings, *map(str, findings.errors), *map(repr, findings.doubts)])
+        imported, messages = _imported(model, document)
+        if imported == of_library(document):  # The import has stored a table as JSON.
+            return imported, ""
+        return _shown(found), f"{log} {messages}".strip()
 
     same_count = named_count = 0
     with mock.patch.dict("os.environ", {}, clear=True), warnings.catch_warnings():
@@ -357,13 +405,17 @@ def judge(kind, is_pydantic):
                 # A key that no model reads changes nothing, even for a model that forbids it.
                 more = _merged(after, _nested((*place[:-1], "unheard"), "of"))
                 other, message = of_mirror(more)
+                if other == expected:
+                    continue
                 if other is None and "unheard" in message and not set(place[:-1]) <= set(re.split(r"[.\n]", of_library(more))):
                     continue  # The library refuses it under another name of its table, so only an error can name it.
-                if other is not None and f"'web/{'/'.join(place)}'" in message:
+                if other is not None and f"'{PREFIX}{'/'.join(place)}'" in message:
                     continue  # The models of a union read its text differently, and the check says so.
-                assert other in (expected, of_library(more)), f"an unknown key beside {after} gives {other or message}"
+                if other is not None and other == _shown(_mirrored(model, after)[0]):
+                    continue  # Only `import --model` gives the expected value, and it refuses the unknown key.
+                assert other == of_library(more), f"an unknown key beside {after} gives {other or message}"
             else:
                 named_count += 1
-                is_named = f"'web/{'/'.join(place)}" in message
+                is_named = f"'{PREFIX}{'/'.join(place)}" in message
                 assert is_named or of_mirror(before)[1], f"{after} gives\n{found or message}\nand not\n{expected}"
     return same_count, named_count

@@ -4,28 +4,27 @@ import dataclasses
 import enum
 import json
 import sys
+from collections import OrderedDict
 from copy import deepcopy
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import partial
 from itertools import count
 from pathlib import Path
-from types import SimpleNamespace
+from random import Random
 from typing import Annotated, Any, Literal, NamedTuple
 from unittest import mock
 
 import msgspec
 import pydantic
-import pytest
 import tomli_w
 import yaml
 from hypothesis import strategies as st
 from pydantic_settings import BaseSettings
 
 from hraft import InvalidSettings
-from hraft.client.mirrors.settings import SettingsReader
-from tests.cli.cli_doubles import run
-from tests.cli.store.import_doubles import Node
+from tests.support.mirrored_store import WITH_MODEL, MirroredStore
+from tests.support.shown_values import parts, shown
 
 if sys.version_info >= (3, 11):
     import tomllib
@@ -39,7 +38,10 @@ FLOATS = st.floats(allow_nan=False)
 DAYS = st.dates(date(1990, 1, 1), date(2100, 1, 1))
 ATTRIBUTES = ("host", "port", "db", "page_size")
 ALIASES = {"page_size": "page-size", "db": "DB.main"}
-WITH_MODEL = ("--model", "program:Settings")
+#: The table of the fields that have an `AliasPath`.
+OUTER = "outer"
+#: The warning about order names at most so many tables.
+NAMED_TABLES_COUNT = 20
 #: Into an empty store, and over the keys that an import without a model has written.
 IMPORTS = [[WITH_MODEL], [(), WITH_MODEL], [(), (*WITH_MODEL, "--prune")]]
 _numbers = count()
@@ -50,12 +52,22 @@ class Level(enum.Enum):
     HIGH = "high"
 
 
+class Promise(enum.IntEnum):
+    """What `import --model` must achieve for a value. A model has the weakest promise of its fields."""
+
+    #: The annotation leaves the type of a key open. A message names each key that gives another value.
+    NAMED = 0
+    #: A validator depends on the type of its input. The import refuses each key that would give another value.
+    SAME_OR_REFUSED = 1
+    SAME = 2
+
+
 class Kind(NamedTuple):
-    """An annotation, and the values that a file can have for it. With `is_clear`, text can tell its type."""
+    """An annotation, and the values that a file can have for it."""
 
     annotation: Any
     values: st.SearchStrategy
-    is_clear: bool = True
+    promise: Promise = Promise.SAME
 
 
 ANYTHING = st.recursive(
@@ -89,18 +101,54 @@ SCALARS = [
     Kind(int | bool, st.booleans() | st.integers(0, 2)),
     Kind(int | float, st.sampled_from([1, 1.0, 1.5])),
     Kind(list[str] | str, st.lists(TEXTS, max_size=2) | st.just("*")),
-    Kind(list[int] | str, st.lists(st.integers(), max_size=2) | TEXTS, is_clear=False),
-    Kind(str | None, st.none() | TEXTS | st.just("null"), is_clear=False),
-    Kind(Path | None, st.none() | TEXTS, is_clear=False),
-    Kind(bool | str, st.booleans() | TEXTS, is_clear=False),
-    Kind(int | str, st.integers(0, 9) | TEXTS, is_clear=False),
-    Kind(Literal["1", "auto"] | int, st.sampled_from([1, 2, "1", "auto"]), is_clear=False),
-    Kind(dict[str, int] | str, st.dictionaries(st.sampled_from(ODD_NAMES), st.integers(0, 9), max_size=2) | TEXTS, False),
-    Kind(Any, ANYTHING, is_clear=False),
+    Kind(list[int] | str, st.lists(st.integers(), max_size=2) | TEXTS, Promise.NAMED),
+    Kind(str | None, st.none() | TEXTS | st.just("null"), Promise.NAMED),
+    Kind(Path | None, st.none() | TEXTS, Promise.NAMED),
+    Kind(bool | str, st.booleans() | TEXTS, Promise.NAMED),
+    Kind(int | str, st.integers(0, 9) | TEXTS, Promise.NAMED),
+    Kind(Literal["1", "auto"] | int, st.sampled_from([1, 2, "1", "auto"]), Promise.NAMED),
+    Kind(dict[str, int] | str, st.dictionaries(st.sampled_from(ODD_NAMES), st.integers(0, 9), max_size=2) | TEXTS, Promise.NAMED),
+    Kind(Any, ANYTHING, Promise.NAMED),
 ]
 #: A validator that gives another value if it runs twice.
 PERCENT = Kind(Annotated[float, pydantic.AfterValidator(lambda percent: percent / 100)], st.integers(1, 99))
 COMMAS = Kind(Annotated[list[str], pydantic.BeforeValidator(lambda text: text.split(","))], st.sampled_from(["a,b", "a"]))
+
+
+def _before(annotation, validator, *values):
+    return Kind(Annotated[annotation, pydantic.BeforeValidator(validator)], st.sampled_from(values), Promise.SAME_OR_REFUSED)
+
+
+class Cache(pydantic.BaseModel):
+    is_on: bool = True
+    path: str = ""
+
+
+def _short_form(value):
+    if isinstance(value, bool):
+        return {"is_on": value}
+    return {"path": value} if isinstance(value, str) else value
+
+
+NUMBER_TABLES = st.dictionaries(st.sampled_from(["vip", "default", "b", "a", "a-b", "Z"]), st.integers(0, 9), max_size=3)
+#: The results of these validators depend on the type of their input, or on the order of a table.
+SENSITIVE = [
+    _before(timedelta, lambda value: timedelta(days=value) if isinstance(value, int) else value, 30, 0, "PT5M"),
+    _before(int, lambda value: int(value, 8) if isinstance(value, str) else value, "640", "7", 640),
+    _before(list[str], lambda value: value.split(",") if isinstance(value, str) else value or [], None, "a,b", ["a"], "[]"),
+    _before(list[int], lambda value: [value] if isinstance(value, int) else value, 8080, [1, 2]),
+    _before(float, lambda value: value / 100 if isinstance(value, int) else value, 50, 0.5, 1.0, "2"),
+    _before(bool, lambda value: value == "yes" if isinstance(value, str) else value, "yes", "true", True, False),
+    _before(dict[str, int], lambda value: value or {}, None, {}, {"a": 1}),
+    _before(Cache, _short_form, False, True, "/tmp", {"path": "a"}),
+    Kind(Annotated[dict[str, int], pydantic.AfterValidator(lambda table: next(iter(table), None))], NUMBER_TABLES),
+    Kind(OrderedDict[str, int], NUMBER_TABLES),
+]
+#: In one table of `AliasPath` fields, each value needs another reading than its JSON type suggests.
+LOOK_ALIKES = [
+    Kind(str, st.sampled_from(["123456", "true", "[1]", "null"])),
+    Kind(timedelta, st.sampled_from([30, 0.5, "PT5M"])),
+]
 
 
 @st.composite
@@ -109,23 +157,26 @@ def kinds(draw, library, depth):
         st.sampled_from(["scalar"] * 3 + ["list", "mapping", "model", "model", "optional", "union"] if depth else ["scalar"])
     )
     if form == "scalar":
-        return draw(st.sampled_from(SCALARS + [PERCENT, COMMAS] * (library == "pydantic")))
+        if library == "pydantic" and draw(st.sampled_from([False, False, True])):
+            return draw(st.sampled_from([*SENSITIVE, PERCENT, COMMAS]))
+        return draw(st.sampled_from([*SCALARS, Kind(dict[str, int], NUMBER_TABLES)]))
     if form == "model":
         return draw(models(library, depth - 1))
     if form == "optional":
         model = draw(models(library, depth - 1))
-        return Kind(model.annotation | None, model.values | st.none(), model.is_clear)
+        return Kind(model.annotation | None, model.values | st.none(), model.promise)
     if form == "union":
         is_tagged = library != "pydantic" or draw(st.booleans())
         first, second = (draw(models(library, depth - 1, tag=tag if is_tagged else "")) for tag in ("one", "two"))
-        return Kind(
-            first.annotation | second.annotation, first.values | second.values, is_tagged and first.is_clear and second.is_clear
-        )
+        promise = min(first.promise, second.promise) if is_tagged else Promise.NAMED
+        return Kind(first.annotation | second.annotation, first.values | second.values, promise)
     item = draw(kinds(library, depth - 1))
     if form == "list":
-        return Kind(list[item.annotation], st.lists(item.values, max_size=2), item.is_clear)
-    entries = st.dictionaries(st.sampled_from(ODD_NAMES), item.values, max_size=3)
-    return Kind(dict[str, item.annotation], entries, item.is_clear)
+        return Kind(list[item.annotation], st.lists(item.values, max_size=2), item.promise)
+    names = draw(st.sampled_from([ODD_NAMES, ("b", "a", "a-b", "Z")]))  # An odd name makes JSON of the whole table.
+    entries = st.dictionaries(st.sampled_from(names), item.values, max_size=3)
+    mapping = draw(st.sampled_from([dict, dict, OrderedDict])) if library == "pydantic" else dict
+    return Kind(mapping[str, item.annotation], entries, item.promise)
 
 
 @st.composite
@@ -135,18 +186,38 @@ def models(draw, library, depth, tag=None, is_root=False):
     form = draw(st.sampled_from(forms))
     attributes = draw(st.lists(st.sampled_from(ATTRIBUTES), min_size=1, max_size=3, unique=True))
     has_aliases = (form, library) != ("dataclass", "msgspec") and draw(st.booleans())
-    required, optional, fields, is_clear = {}, {}, [], True
+    has_paths = library == "pydantic" and draw(st.integers(0, 3)) == 3
+    required, optional, fields, promise = {}, {}, [], Promise.SAME
     for attribute in attributes:
-        kind = draw(kinds(library, depth))
-        name = ALIASES.get(attribute, attribute) if has_aliases else attribute
+        if has_paths and draw(st.integers(0, 3)):
+            kind = draw(st.sampled_from(LOOK_ALIKES) | kinds(library, depth))
+            name = (OUTER, attribute)
+        else:
+            kind = draw(kinds(library, depth))
+            name = ALIASES.get(attribute, attribute) if has_aliases else attribute
         has_default = draw(st.sampled_from([True, True, False]))
         (optional if has_default else required)[name] = kind.values
-        is_clear &= kind.is_clear
+        promise = min(promise, kind.promise)
         fields.append((attribute, name, kind.annotation, _default_factory(kind.annotation) if has_default else None))
     if tag:
         required["type"] = st.just(tag)
     optional["summary"] = st.just("given")
-    return Kind(_define(library, form, fields, tag), st.fixed_dictionaries(required, optional=optional), is_clear)
+    complete = st.fixed_dictionaries(required | {name: values for name, values in optional.items() if name != "summary"})
+    documents = complete | st.fixed_dictionaries(required, optional=optional)
+    return Kind(_define(library, form, fields, tag), documents.map(_with_outer_table), promise)
+
+
+def _with_outer_table(values):
+    document = {name: value for name, value in values.items() if isinstance(name, str)}
+    if outer := {name[1]: value for name, value in values.items() if isinstance(name, tuple)}:
+        document[OUTER] = outer
+    return document
+
+
+def _pydantic_field(alias, **options):
+    if isinstance(alias, tuple):
+        return pydantic.Field(validation_alias=pydantic.AliasPath(*alias), **options)
+    return pydantic.Field(alias=alias, **options)
 
 
 def _default_factory(annotation):
@@ -162,7 +233,7 @@ def _define(library, form, fields, tag):
     name = f"Model{next(_numbers)}"
 
     def summarize(self):
-        self.summary = self.summary or " ".join(_shown(getattr(self, attribute)) for attribute, *_ in fields)
+        self.summary = self.summary or " ".join(shown(getattr(self, attribute), is_ordered=False) for attribute, *_ in fields)
         return self
 
     def specified(make, alias):
@@ -178,7 +249,7 @@ def _define(library, form, fields, tag):
         listed = [*specified(dataclasses.field, ""), ("summary", str, "")]
         return dataclasses.make_dataclass(name, listed, kw_only=True, namespace={"__post_init__": summarize})
     listed = [
-        *specified(pydantic.Field, "alias"),
+        *specified(_pydantic_field, "alias"),
         ("summary", str, ""),
         *([("type", Literal[tag], pydantic.Field())] if tag else []),
     ]
@@ -192,18 +263,6 @@ def _define(library, form, fields, tag):
 
 class _Settings(BaseSettings, env_nested_delimiter="__", validate_default=False):
     pass
-
-
-def _shown(value):
-    """Return a text that is equal for two values if they have the same types and contents."""
-    if isinstance(value, dict):
-        return str(sorted((name, _shown(item)) for name, item in value.items()))
-    if isinstance(value, list):
-        return str([_shown(item) for item in value])
-    if hasattr(value, "summary"):
-        names = getattr(value, "__struct_fields__", None) or vars(value)
-        return f"{type(value).__name__}{_shown({name: getattr(value, name) for name in names})}"
-    return repr(value.normalize() if isinstance(value, Decimal) else value)
 
 
 def text_of(document, name):
@@ -220,11 +279,11 @@ def text_of(document, name):
 
 @st.composite
 def files(draw):
-    """Return a model, the name and the text of a file, whether text can tell its types, and the environment.
+    """Return a model, the name and the text of a file, the promise for it, and the environment.
 
-    The last item says how the file is imported: the options of each command.
+    The last items are the options of each import, and a seed for the order in which the keys are written again.
     """
-    model = draw(models(draw(st.sampled_from(["msgspec", "pydantic"])), 2, is_root=True))
+    model = draw(models(draw(st.sampled_from(["msgspec", "pydantic", "pydantic"])), 2, is_root=True))
     document = draw(model.values)
     environment = draw(st.sampled_from([{}, {"SUMMARY": "from outside"}, {"DB__SUMMARY": "from outside"}]))
     name = draw(st.sampled_from(["a.json", "a.toml", "a.yaml"]))
@@ -232,8 +291,9 @@ def files(draw):
         text = text_of(document, name)
     except TypeError:
         name, text = "a.json", text_of(document, "a.json")
-    is_clear = model.is_clear and ".inf" not in text  # In YAML, that stays text.
-    return model.annotation, name, text, is_clear, environment, draw(st.sampled_from(IMPORTS))
+    promise = Promise.NAMED if ".inf" in text else model.promise  # In YAML, that stays text.
+    imports = draw(st.sampled_from(IMPORTS)) if document else IMPORTS[0]  # --prune refuses an empty file.
+    return model.annotation, name, text, promise, environment, imports, draw(st.integers(0, 99))
 
 
 def from_file(model, name, text):
@@ -252,42 +312,167 @@ def from_file(model, name, text):
 
 def from_store(model, name, text, imports):
     """Import a file with each of these lists of options. Return what a mirror reads, and the last messages of the command."""
-    node = Node("writer")
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setitem(sys.modules, "program", SimpleNamespace(Settings=model))
-        patch.setattr(sys, "path", list(sys.path))
-        for options in imports:
-            words = "import", "-", "--prefix", "p/", "--format", name.rpartition(".")[2], *options
-            result, _ = run(node, *words, stdin=text.encode(), is_json=True)
-    stored = json.loads(run(node, "export", "--prefix", "p/")[1])
-    keys = {key: value.encode() for key, value in stored.items()}
-    reader = SettingsReader(model, "p/")
-    found = reader.read(keys, keys)
-    assert result.exit_code or not reader.warnings or "warning" in result.stderr, f"only the mirror warns: {reader.warnings}"
-    return found, result.stderr
+    with MirroredStore() as store:
+        outcome = _import(store, model, name, text, imports)
+        return store.new_value(model), outcome.messages
 
 
-def is_same(found, expected):
-    return not isinstance(found, InvalidSettings) and _shown(found) == _shown(expected)
+def _import(store, model, name, text, imports):
+    """Return the outcome of the last import."""
+    for options in imports:
+        before = store.keys()
+        outcome = store.imports(text, name.rpartition(".")[2], *options, model=model)
+    if outcome.exit_code:
+        assert (2, before) == (outcome.exit_code, store.keys()), f"a refused import has written keys: {outcome}"
+    elif WITH_MODEL[0] in options and not outcome.warnings:
+        store.new_value(model)
+        assert not store.log, f"only the mirror warns: {store.log}"
+    return outcome
 
 
-def judge(model, name, text, is_clear, environment, imports):
-    """Check one file. Return "refused" if its library refuses it, "message" after a message that names a key, or "same"."""
-    with mock.patch.dict("os.environ", environment, clear=True):
-        if (expected := from_file(model, name, text)) is None:
-            return "refused"
-        found, messages = from_store(model, name, text, imports)
-    if is_same(found, expected):
-        assert not is_clear or '"error"' not in messages, f"false alarm: {messages}"
-        return "same"
-    assert not is_clear, f"the keys give\n{found!r} and not\n{expected!r}\n{messages}"
-    if '"error"' in messages:  # Nothing was written.
-        assert "'p/" in messages, messages
-        return "message"
+def is_same(found, expected, is_ordered=True):
+    return not isinstance(found, InvalidSettings) and shown(found, is_ordered) == shown(expected, is_ordered)
+
+
+def _key_names(attribute):
+    return dict.fromkeys((attribute, ALIASES.get(attribute, attribute), f"{OUTER}/{attribute}"))
+
+
+def _reordered(found, expected, keys=("p",)):
+    """Yield the keys that each table with another order can have. The two values differ in nothing else."""
+    if isinstance(expected, dict):
+        if list(found) != list(expected):
+            yield keys
+        for name, item in expected.items():
+            yield from _reordered(found[name], item, [f"{key}/{name}" for key in keys])
+    elif isinstance(expected, list):
+        assert shown(expected) == shown(found), "a list is JSON in one key, which keeps its order"
+    else:
+        for attribute, item in (parts(expected) or {}).items():
+            inner = [f"{key}/{name}" for key in keys for name in _key_names(attribute)]
+            yield from _reordered(getattr(found, attribute), item, inner)
+
+
+def _check_order(found, expected, outcome):
+    """Check that one warning names the tables that have lost their order. Return whether there are any."""
+    tables = list(_reordered(found, expected))
+    warnings = [warning for warning in outcome.warnings if "OrderedDict" in warning]
+    if not tables:
+        assert not warnings, f"false alarm: {warnings}"
+        return False
+    assert 1 == len(warnings), f"the keys give another order, in silence:\n{found!r} and not\n{expected!r}"
+    unnamed = [keys for keys in tables if not any(repr(key) in warnings[0] or repr(f"{key}/") in warnings[0] for key in keys)]
+    assert not unnamed or len(tables) > NAMED_TABLES_COUNT, f"{unnamed} are missing in {warnings}"
+    return True
+
+
+def _check_running_mirrors(store, model, random):
+    """Write the keys again in a random order. Mirrors that have followed that must not differ from new ones."""
+    keys = store.keys()
+    plain, typed = store.mirror(), store.mirror(model)
+    for name in random.sample(list(keys), len(keys)):
+        store.delete(name)
+        store.put(name, keys[name])
+    assert list(keys) == list(store.mirror()) == list(plain), "a running mirror without a model has another order"
+    assert None is typed.error
+    assert shown(store.new_value(model)) == shown(typed.value), "a running mirror differs from a new one"
+
+
+def _check_refusal(model, name, text, promise, outcome, expected):
+    assert promise < Promise.SAME, f"false alarm: {outcome.messages}"
+    assert any("'p/" in error or "line " in error for error in outcome.errors), outcome.messages
+    if not any(error.startswith("UnknownKey") for error in outcome.errors):  # A union can choose a model with fewer fields.
+        found, _ = from_store(model, name, text, [()])
+        assert not is_same(found, expected), f"the keys give the right value, but are refused: {outcome.messages}"
+
+
+def _check_difference(found, expected, promise, messages):
     assert not isinstance(found, InvalidSettings), f"the check has missed {found!r}"
-    for attribute in ATTRIBUTES:
-        if _shown(getattr(found, attribute, None)) != _shown(getattr(expected, attribute, None)):
-            is_named = any(f"'p/{name}" in messages for name in (attribute, ALIASES.get(attribute, attribute)))
-            assert is_named or "line " in messages, f"the keys give, in silence,\n{found!r} and not\n{expected!r}"
+    assert promise is Promise.NAMED, f"the keys give\n{found!r} and not\n{expected!r}\n{messages}"
     assert messages, f"the keys give, in silence,\n{found!r} and not\n{expected!r}"
-    return "message"
+    for attribute in ATTRIBUTES:
+        if not is_same(getattr(found, attribute, None), getattr(expected, attribute, None), is_ordered=False):
+            is_named = any(f"'p/{name}" in messages for name in _key_names(attribute))
+            assert is_named or "line " in messages, f"the keys give, in silence,\n{found!r} and not\n{expected!r}\n{messages}"
+
+
+def judge(model, name, text, promise, environment, imports, seed):
+    """Check one file, and return its outcome in a few words."""
+    with mock.patch.dict("os.environ", environment, clear=True), MirroredStore() as store:
+        if (expected := from_file(model, name, text)) is None:
+            return "the library refuses it"
+        outcome = _import(store, model, name, text, imports)
+        if outcome.exit_code:
+            _check_refusal(model, name, text, promise, outcome, expected)
+            return "the import refuses it"
+        found = store.new_value(model)
+        if not is_same(found, expected, is_ordered=False):
+            _check_difference(found, expected, promise, "\n".join(each for each in outcome.warnings if "OrderedDict" not in each))
+            result = "another value, with a warning"
+        elif _check_order(found, expected, outcome):
+            result = "another order, with a warning"
+        else:
+            result = "same"
+        assert promise is Promise.NAMED or "could not compare" not in outcome.messages
+        _check_running_mirrors(store, model, Random(seed))
+        return result
+
+
+# --- a JSON key with overriding keys ----------------------------------------------------------------
+
+#: Each annotation, with two different values.
+LEAVES = [(int, 1, 20), (str, "old", "123456"), (bool, True, False), (timedelta, 5, 30), (list[int], [1, 2], [3])]
+
+
+class Layers(NamedTuple):
+    """An annotation, its value in a JSON key, the overriding keys by their paths, and the value with these overrides."""
+
+    annotation: Any
+    stored: Any
+    overrides: dict
+    merged: Any
+
+
+@st.composite
+def _layers(draw, library, depth, form=None):
+    if not depth:
+        annotation, old, new = draw(st.sampled_from(LEAVES))
+        return Layers(annotation, old, {(): new}, new)
+    form = form or draw(st.sampled_from(["model", "model", "optional", dict, *[OrderedDict] * (library == "pydantic")]))
+    names = draw(st.lists(st.sampled_from(ATTRIBUTES), min_size=2, max_size=3, unique=True))
+    first = draw(_layers(library, depth - 1))
+    if isinstance(form, type):
+        members = dict.fromkeys(names, first)
+        annotation = form[str, first.annotation]
+    else:
+        members = {names[0]: first} | {name: draw(_layers(library, draw(st.integers(0, depth - 1)))) for name in names[1:]}
+        fields = [(name, name, member.annotation, _default_factory(member.annotation)) for name, member in members.items()]
+        class_form = draw(st.sampled_from(["dataclass", "model" if library == "pydantic" else "struct"]))
+        annotation = _define(library, class_form, fields, None)
+    changed = draw(st.lists(st.sampled_from(names), min_size=1, max_size=2, unique=True))
+    return Layers(
+        annotation | None if form == "optional" else annotation,
+        {name: member.stored for name, member in members.items()},
+        {(name, *path): value for name in changed for path, value in members[name].overrides.items()},
+        {name: member.merged if name in changed else member.stored for name, member in members.items()},
+    )
+
+
+@st.composite
+def overridden_documents(draw):
+    """Return the `Layers` of a model, and its keys in a random order. Each field has JSON, and keys below override parts."""
+    layers = draw(_layers(draw(st.sampled_from(["msgspec", "pydantic"])), draw(st.integers(2, 4)), "model"))
+    values = layers.stored | {"/".join(path): value for path, value in layers.overrides.items()}
+    keys = [(name, value if isinstance(value, str) else json.dumps(value)) for name, value in values.items()]
+    return layers, draw(st.permutations(keys))
+
+
+def judge_overrides(layers, keys):
+    model = layers.annotation
+    expected = shown(from_file(model, "json", json.dumps(layers.merged)))
+    with MirroredStore() as store:
+        running = store.mirror(model)
+        for name, value in keys:
+            store.put(name, value)
+        assert expected == shown(store.new_value(model))
+        assert (None, expected) == (running.error, shown(running.value))

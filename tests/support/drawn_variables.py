@@ -19,6 +19,7 @@ from pydantic import AliasChoices, BaseModel, BeforeValidator, Field, SecretStr,
 from hraft.cli.store.key_files.formats import read_keys
 from hraft.cli.store.model_check import ModelCheck
 from hraft.client.mirrors.settings import SettingsReader
+from tests.support.shown_values import shown
 
 #: The values of the options that are more than on or off. A new option of the library needs a row, unless it is a switch.
 VALUES = {
@@ -177,7 +178,10 @@ def _tried(random):
         return "refused with the line"
     assert isinstance(found, model), example
     found = dict(found)
-    different = {name for name in {*expected, *found} if expected.get(name, ...) != found.get(name, ...)}
+    # Variables have no order.
+    different = {
+        name for name in {*expected, *found} if shown(expected.get(name, ...), False) != shown(found.get(name, ...), False)
+    }
     assert all(name in named if name in names else named for name in different), example
     return "different, with the line" if different else "equal, with a warning" if messages else "equal"
 
