@@ -37,6 +37,8 @@ class Place(NamedTuple):
     #: The attributes that lead to the field, and the path of the model that has the field.
     attributes: tuple = ()
     folder: tuple = ()
+    #: The path of the innermost mapping entry that contains the value.
+    entry: tuple = ()
 
     def document(self, value):
         return with_value(self.surroundings, self.path, value)
@@ -161,7 +163,7 @@ def leaves(model, place, outer=()) -> Iterator[tuple[Place, list]]:
         return
     for field in fields(model):
         for path in field.paths:
-            inner = Place((*place.path, *path), place.surroundings, (*place.attributes, field.attribute), place.path)
+            inner = Place((*place.path, *path), place.surroundings, (*place.attributes, field.attribute), place.path, place.entry)
             if field.is_required and path != field.paths[0]:
                 inner = inner._replace(surroundings=_without(place.surroundings, (*place.path, *field.paths[0])))
             yield from _leaves_of_type(field.annotation, inner, (*outer, model))
@@ -179,7 +181,8 @@ def _leaves_of_type(annotation, place, outer):
             surroundings = place.surroundings
             if _is_a(kind, tuple) and get_args(kind) and ... not in get_args(kind):
                 surroundings = place.document([_smallest(each) for each in get_args(kind)])
-            yield from _leaves_of_type(item, place._replace(path=(*place.path, name), surroundings=surroundings), outer)
+            inner = place._replace(path=(*place.path, name), surroundings=surroundings)
+            yield from _leaves_of_type(item, inner if name == 0 else inner._replace(entry=inner.path), outer)
         else:
             yield place, _candidates(kind)
 

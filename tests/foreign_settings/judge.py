@@ -1,9 +1,12 @@
-"""Compares what a `SettingsReader` makes of keys with what the library of the model makes of their document."""
+"""Compares what a mirror makes of keys with what the library of the model makes of their document."""
 
 import dataclasses
 import json
 import re
 from collections.abc import Mapping
+from functools import reduce
+from operator import getitem
+from random import Random
 from typing import get_origin
 
 import msgspec
@@ -11,12 +14,14 @@ import pydantic
 
 from hraft import InvalidSettings
 from hraft.cli.store.key_files.formats import read_keys
-from hraft.cli.store.key_files.nested import NonString, String
-from hraft.client.mirrors.settings import SettingsReader
 from tests.foreign_settings.documents import Place, fields, is_model, leaves, members, with_value
+from tests.support.mirrored_store import PREFIX, WITH_MODEL, MirroredStore
 
-PREFIX = "web/"
 UNKNOWN = "zzz_unknown"
+#: The last part of the path at which `facts` has the order of a mapping.
+ORDER = "<order>"
+#: For each whole document, how many values are tried.
+WHOLE_SIZES = (3, 6, 12, 25, 50)
 
 
 def facts(value, path=()):
@@ -36,6 +41,8 @@ def facts(value, path=()):
     else:
         return {path: f"{type(value).__name__} {re.sub(' at 0x[0-9a-f]+', '', repr(value))}"}
     found = {path: type(value).__name__}
+    if isinstance(value, Mapping):
+        found[(*path, ORDER)] = repr(list(value))
     for name, part in parts.items():
         found |= facts(part, (*path, name))
     return found
@@ -82,7 +89,7 @@ class Judge:
 
     def __init__(self, model, start):
         self._model, self._start = model, start
-        self._reader = SettingsReader(model, PREFIX)
+        self._by_library(start)  # pydantic resolves the forward references of a class at its first use.
         self._known = {}
         #: The paths of the fields that were set, and the number of documents that set them.
         self.fields, self.documents_count = set(), 0
@@ -90,6 +97,8 @@ class Judge:
         self.announced, self.silent = [], []
         #: The documents that only the library accepts.
         self.refused = []
+        #: The place and the value of each document that has set a field.
+        self._settings = []
 
     def set_each_field(self):
         for place, candidates in self._leaves():
@@ -98,8 +107,77 @@ class Judge:
                 expected = self._by_library(document)
                 if expected is not None and self._is_change(place, document, expected):
                     self.fields.add(place.attributes)
+                    self._settings.append((place, value))
                     self._compare(place, value, document, expected)
                     break
+
+    def import_whole_documents(self):
+        """Put documents with many of the values of `set_each_field` through `hraft import --model`. Return the outcomes."""
+        return [self._import(self._whole_document(Random(size), size)) for size in WHOLE_SIZES]
+
+    def _whole_document(self, random, size):
+        document = self._start
+        for place, value in random.sample(self._settings, min(size, len(self._settings))):
+            larger = _merged(document, place.document(value))
+            if self._by_library(larger) is None:
+                continue
+            document = larger
+            if place.entry:  # A second entry, which comes first in byte order.
+                larger = with_value(document, (*place.entry[:-1], "another"), reduce(getitem, place.entry, document))
+                if self._by_library(larger) is not None:
+                    document = larger
+        return document
+
+    def _import(self, document):
+        text = json.dumps(document)
+        with MirroredStore() as store:
+            outcome = store.imports(text, "json", *WITH_MODEL, model=self._model)
+            if outcome.exit_code:
+                assert {} == store.keys()
+                store.imports(text, "json")
+            result = store.new_value(self._model)
+            if isinstance(result, InvalidSettings):
+                (self.announced if outcome.exit_code else self.silent).append(f"{text}: {result}")
+                return "invalid"
+            self._check_running_mirror(store, document)
+        paths = self._deviations(facts(result), document, self._by_library(document))
+        if outcome.exit_code:
+            # The library ignores a name that has lost against another name of its field, and the import reports that key.
+            is_unread = any(error.startswith("UnknownKey") for error in outcome.errors)
+            (self.announced if paths or is_unread else self.refused).append(f"{text}: {outcome.messages}")
+            return "refused"
+        case = f"{text}: {sorted(map(str, paths))}: {outcome.messages}"
+        about_order = [warning for warning in outcome.warnings if "OrderedDict" in warning]
+        about_values = [warning for warning in outcome.warnings if warning not in about_order]
+        reordered = {path for path in paths if path[-1:] == (ORDER,)}
+        if changed := paths - reordered:
+            (self.announced if self._are_named(changed, document, about_values) else self.silent).append(case)
+            return "another value"
+        if reordered:
+            (self.announced if self._are_named(reordered, document, about_order) else self.silent).append(case)
+            return "another order"
+        return "same"
+
+    def _are_named(self, paths, document, warnings):
+        """Return whether warnings name a key of each top-level field that has one of these paths, and is in the document."""
+        text = " ".join(warnings)
+        attributes = {path[0] for path in paths if path}
+        for field in fields(self._model):
+            names = [path[0] for path in field.paths if path[0] in document]
+            if field.attribute in attributes and names and not any(f"'{PREFIX}{name}" in text for name in names):
+                return False
+        return f"'{PREFIX}" in text
+
+    def _check_running_mirror(self, store, document):
+        """Write the keys again in a random order. The mirror must then have the value that it began with."""
+        keys, running = store.keys(), store.mirror(self._model)
+        first = facts(running.value)
+        for name in Random(0).sample(list(keys), len(keys)):
+            store.delete(name)
+            store.put(name, keys[name])
+        unsteady = differing(self._by_library(document), self._by_library(document))
+        if paths := differing(first, facts(running.value)) - unsteady:
+            self.silent.append(f"{keys}: a running mirror differs from a new one in {paths}")
 
     def add_unknown_keys(self):
         """Add a key to the folder of each nested model in turn. Only a model that allows extra names may change."""
@@ -153,8 +231,10 @@ class Judge:
         keys = keys_of(place.document(value))
         path = "/".join(map(str, place.path))
         changed = [name for name in keys if f"{path}/".startswith(f"{name}/")]
-        self._reader.warnings.clear()
-        result = self._reader.read(keys, changed)
+        with MirroredStore() as store:
+            for name in Random(path).sample(list(keys), len(keys)):
+                store.put(name, keys[name])
+            result, log = store.new_value(self._model), store.log
         if isinstance(result, InvalidSettings):
             self.refused.append(f"{path} = {value!r}: {result}")
             return
@@ -166,21 +246,27 @@ class Judge:
             return
         where = min(paths, key=lambda each: (len(each), str(each)))
         case = f"{path} = {value!r}: {where} is {found.get(where)}, and not {expected.get(where)}"
-        if words := self._words_about(keys, changed):
+        if words := self._words_about(place.document(value), changed, log):
             self.announced.append(f"{case}: {words}")
         else:
             self.silent.append(case)
 
-    def _words_about(self, keys, changed):
-        """Return what hraft says about the changed keys. `findings.unknown` is no excuse, because the library reads them."""
-        strings, others = ([name for name, value in keys.items() if isinstance(value, kind)] for kind in (String, NonString))
-        findings = self._reader.check(keys, strings, others)
-        words = []
-        for key in (PREFIX + name for name in changed):
-            words += [warning for warning in self._reader.warnings if repr(key) in warning]
-            words += [str(error) for error in findings.errors if key in error.keys]
-            words += [doubt for name, doubt in findings.doubts.items() if name == key]
-        return words
+    def _words_about(self, document, changed, log):
+        """Return the messages about the changed keys. An unknown key is no excuse, because the library reads them."""
+        with MirroredStore() as store:
+            outcome = store.imports(json.dumps(document), "json", *WITH_MODEL, model=self._model)
+            result = store.new_value(self._model)
+        for each in () if outcome.exit_code else (document, with_default_arguments(self._model, document)):
+            if (expected := self._by_library(each)) and not self._deviations(facts(result), each, expected):
+                return ["`import --model` stores other keys, which give the right value"]
+        messages = [*log, *outcome.warnings, *(error for error in outcome.errors if not error.startswith("UnknownKey"))]
+        return [message for message in messages if any(repr(PREFIX + name) in message for name in changed)]
+
+
+def _merged(one, other):
+    if not (isinstance(one, dict) and isinstance(other, dict)):
+        return other
+    return one | {name: _merged(one.get(name), value) for name, value in other.items()}
 
 
 def _copied(document):

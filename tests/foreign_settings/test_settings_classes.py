@@ -80,6 +80,7 @@ def trespasses(tmp_path_factory):
         patch.chdir(home)
         patch.setattr("tempfile.tempdir", str(home))
         patch.setattr("sys.dont_write_bytecode", True)
+        patch.setattr("resource.setrlimit", lambda *_: None)  # A field of anta lowers the limit of file descriptors.
         yield found
         is_watching = False
 
@@ -101,6 +102,7 @@ def judge_of(name):
 def test_each_field_follows_its_key_or_the_key_is_named(name):
     judge = judge_of(name)
     judge.set_each_field()
+    sys.stdout.write(f"whole documents: {', '.join(judge.import_whole_documents())}\n")
     sys.stdout.write(f"{len(judge.fields)} fields, {judge.documents_count} documents, {len(judge.announced)} announced\n")
     sys.stdout.writelines(f"{case}\n" for case in judge.announced)  # `pytest -rP` shows them.
     assert [] == judge.silent
