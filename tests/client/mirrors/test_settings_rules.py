@@ -9,7 +9,7 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 import pytest
-from pydantic import AliasChoices, AliasPath, BaseModel, BeforeValidator, Field, create_model, model_validator
+from pydantic import AliasChoices, AliasPath, BaseModel, BeforeValidator, Field, create_model, field_validator, model_validator
 from pydantic_settings import BaseSettings
 
 from hraft.client.mirrors.settings import SettingsReader
@@ -252,3 +252,18 @@ def test_a_key_that_differs_only_in_case_from_the_one_that_is_read_is_reported(n
 def test_a_missing_field_is_not_blamed_on_the_null_that_its_neighbor_hides():
     model = create_model("M", tls=(create_model("Tls", cert=(str, ...), key=(str, "")) | None, None))
     assert ("web/tls/cert",) == read(model, {"tls": "null", "tls/key": "a"})[0].keys
+
+
+def test_a_validator_of_a_field_with_an_alias_path_gets_the_type_of_json():
+    class Model(BaseModel):
+        share: float = Field(validation_alias=AliasPath("at", "share"))
+        names: Annotated[list[str], BeforeValidator(lambda names: names or [])] = Field(validation_alias=AliasPath("at", "names"))
+        wait: timedelta = Field(validation_alias=AliasPath("at", "wait"))
+
+        @field_validator("share", mode="before")
+        @classmethod
+        def percent(cls, value):
+            return value / 100 if isinstance(value, int) else value
+
+    expected = Model(at={"share": 50, "names": None, "wait": 300})
+    assert (expected, []) == read(Model, {"at/share": "50", "at/names": "null", "at/wait": "5m"})

@@ -223,18 +223,30 @@ def alias_tables(model: Any) -> tuple[Field, ...]:
     """Return an invented field for each name with which the alias paths of a model begin, unless a real field has that name.
 
     For `wait: timedelta` with `AliasPath("db", "timeout")`, that is a field `db`, whose annotation is a TypedDict with the field
-    `timeout: timedelta`. So the key `db/timeout` is read by its declared type, exactly as in a nested model.
+    `timeout: timedelta`. So the key `db/timeout` is read by its declared type, as in a nested model. A validator that gets
+    the raw input may take other types than its annotation, so the keys of such a field are left to `offers`.
     """
     declared = {name for field in fields_of(model) for name in field.names}
     tables: dict[str, list[tuple[AliasPath, Any]]] = {}
     for field in fields_of(model):
         for path in field.paths:
-            if path[0] not in declared:
+            if path[0] not in declared and not _has_input_validator(model, field):
                 tables.setdefault(str(path[0]), []).append((path, field.annotation))
     return tuple(
         Field((name,), _annotation_along(leaves, 1), False, name, paths=tuple(path for path, _ in leaves))
         for name, leaves in tables.items()
     )
+
+
+def _has_input_validator(model: Any, field: Field) -> bool:
+    """Return whether code of the program gets the value of a pydantic field, or a part of it, before pydantic converts it."""
+    decorators = (each.info for each in class_of(model).__pydantic_decorators__.field_validators.values())
+    if any(each.mode != "after" and {field.attribute, "*"}.intersection(each.fields) for each in decorators):
+        return True
+    names = {type(each).__name__ for each in _infos(model)[field.attribute].metadata}
+    if names & {"BeforeValidator", "WrapValidator", "PlainValidator"}:
+        return True
+    return any(may_rename(kind) for kind in alternatives(field.annotation) if is_model(kind))
 
 
 def _annotation_along(leaves: list[tuple[AliasPath, Any]], depth: int) -> Any:
