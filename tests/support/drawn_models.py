@@ -28,11 +28,13 @@ from pydantic_settings import BaseSettings
 
 from hraft import InvalidSettings
 from hraft.cli.store.key_files.formats import read_keys
+from hraft.client.mirrors.settings import SettingsReader
 from tests.support.mirrored_store import PREFIX, WITH_MODEL, MirroredStore
 
 T = TypeVar("T")
 BOTH = (True, False)
 ATTRIBUTES = ("host", "page_size", "db")
+_STORED_SHARE = 0.1
 _numbers = count()
 _MODULE = sys.modules.setdefault("drawn_classes", ModuleType("drawn_classes"))
 
@@ -332,11 +334,16 @@ def _contains(value, text):
 def _mirrored(model, document):
     """Write the keys of a document in a random order. Return the value or the error of a new mirror, and its log.
 
-    A mirror that has followed the writes must have the same value.
+    A mirror that has followed the writes must have the same value. A model gets dozens of documents, and a store takes ten
+    times as long as a conversion. So most documents go directly to the reader of a mirror.
     """
     text = json.dumps(document)
     keys = list(read_keys(text.encode(), "a.json", None, id).items())
-    Random(text).shuffle(keys)
+    random = Random(text)
+    random.shuffle(keys)
+    if random.random() > _STORED_SHARE:
+        reader, values = SettingsReader(model, PREFIX), {name.decode(): bytes(value) for name, value in keys}
+        return reader.read(values, list(values)), " ".join(reader.warnings)
     with MirroredStore() as store:
         running = None
         with suppress(InvalidSettings):  # The model has required fields.
@@ -417,5 +424,5 @@ def judge(kind, is_pydantic):
             else:
                 named_count += 1
                 is_named = f"'{PREFIX}{'/'.join(place)}" in message
-                assert is_named or of_mirror(before)[1], f"{after} gives\n{found or message}\nand not\n{expected}"
+                assert is_named or of_mirror(before)[1], f"{after} gives\n{found}\nand not\n{expected}\n{message}"
     return same_count, named_count

@@ -192,6 +192,8 @@ def models(draw, library, depth, tag=None, is_root=False):
         if has_paths and draw(st.integers(0, 3)):
             kind = draw(st.sampled_from(LOOK_ALIKES) | kinds(library, depth))
             name = (OUTER, attribute)
+            if kind.promise is Promise.SAME_OR_REFUSED:  # There, a validator gets the type of JSON, which a warning names.
+                kind = kind._replace(promise=Promise.NAMED)
         else:
             kind = draw(kinds(library, depth))
             name = ALIASES.get(attribute, attribute) if has_aliases else attribute

@@ -210,7 +210,7 @@ class ModelCheck:
             self._report(
                 "UnknownKey", f"{key!r}: the model has no such field{origin([key])}{suggestion}", keys=[key], nearest=nearest
             )
-        wrong = report.errors() if report and not findings.errors and not unknown else {}
+        wrong = report.errors() if report and not findings.errors else {}
         way_out = f"; {WAY_OUT}" if wrong else ""
         reordered = self._reordered_tables(findings, stored)
         for key in reordered:

@@ -267,3 +267,9 @@ def test_a_validator_of_a_field_with_an_alias_path_gets_the_type_of_json():
 
     expected = Model(at={"share": 50, "names": None, "wait": 300})
     assert (expected, []) == read(Model, {"at/share": "50", "at/names": "null", "at/wait": "5m"})
+
+
+def test_a_key_is_reported_if_pydantic_chooses_another_model_of_a_union():
+    disk, s3 = create_model("Disk", size=(int, 1)), create_model("S3", bucket=(str, ""))
+    value, warnings = read(create_model("M", at=(disk | s3, ...)), {"at/size": "large"})
+    assert (s3(), True) == (value.at, warnings[0].startswith("passes 'web/at/size' to a union"))

@@ -169,6 +169,8 @@ class Document:
         self.offers_in_json: list[Offer] = []
         #: The members of unions that have offers, inner ones first.
         self.members: list[Member] = []
+        #: For the key of each union with keys below it, the member by which these keys were read, and their names.
+        self.union_choices: dict[str, tuple[Any, Collection[str]]] = {}
         #: Sentences about keys that may be lost, with {} for the key.
         self.remarks: dict[str, str] = {}
         #: The model that was read from each folder, and for the folder of each mapping how its entries were read.
@@ -232,6 +234,8 @@ class Document:
         container = containers[0] if len(containers) == 1 else self._choose(containers, folder, below, place, given)
         if own is None and given and self._tagged(containers, lambda name, _: given.get(name, MISSING)) not in (None, container):
             given = {}  # The keys have chosen another model of the union than the outer JSON describes.
+        if len(containers) > 1:
+            self.union_choices[place.key] = container, below
         offers_count = len(self.offers)
         document = self._below(container, folder, below, place, given)
         if len(containers) > 1 and is_pydantic(container) and isinstance(default := place.default(), container):
@@ -341,7 +345,7 @@ class Document:
                 name, slash = key, ""
             if name or not slash:
                 groups.setdefault(name, {}).update({rest: value} if slash else {})
-            if "/" in key and (spelling.is_any or (spelling.containers and len(spelling.kinds) > len(spelling.containers))):
+            if "/" in key and _may_be_name_with_slash(spelling, value):
                 self.undecided.add(folder + key)
         tables = {name for name, item in document.items() if name and isinstance(item, dict)} if spelling.is_any else ()
         for name, below in groups.items():
@@ -598,6 +602,15 @@ def _of_pydantic(container: Any, place: _Place) -> Any:
 def _has_attrs_class(model: Any, name: str) -> bool:
     annotations = (field.annotation for field in fields_of(model) if name in field.names)
     return any(hasattr(kind, "__attrs_attrs__") for annotation in annotations for kind in alternatives(annotation))
+
+
+def _may_be_name_with_slash(spelling: Spelling, value: bytes) -> bool:
+    """Return whether a key with a slash can be either an entry of a mapping, or a part of an entry."""
+    if spelling.is_any:
+        return True
+    if not spelling.containers or len(spelling.kinds) == len(spelling.containers):
+        return False
+    return spelling.takes_plain_values or value == b"null" or not all(map(has_fields, spelling.containers))
 
 
 def _takes_null_for_model(spelling: Spelling) -> bool:

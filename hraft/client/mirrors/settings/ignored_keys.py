@@ -10,9 +10,9 @@ from typing import Any
 
 from hraft.client.mirrors.settings.conversion import Conversion
 from hraft.client.mirrors.settings.documents import Document, Values
-from hraft.client.mirrors.settings.models import alias_tables, class_of, fields_of, key_of, may_rename, pydantic_config
+from hraft.client.mirrors.settings.models import alias_tables, class_of, fields_of, is_model, key_of, may_rename, pydantic_config
 from hraft.client.mirrors.settings.offers import Offer
-from hraft.client.mirrors.settings.paths import folders_of
+from hraft.client.mirrors.settings.paths import field_at, folders_of
 
 #: How similar the name of a key must be to the name of a field for a suggestion, from 0 to 1.
 _SUGGESTION_RATIO = 0.6
@@ -22,6 +22,7 @@ _EXPLAINED_COUNT = 10
 _LISTED_COUNT = 100
 #: After one change, the most names that are compared with the names of fields.
 _COMPARED_COUNT = 200
+_NOT_IN_MEMBER = "passes {} to a union, but the model that pydantic has chosen has no such field"
 
 
 class IgnoredKeys:
@@ -54,8 +55,9 @@ class IgnoredKeys:
         unread = unchecked - _read_without_field(conversion, unchecked)
         self._reported |= unread
         self._read = (self._read | unchecked) - unread
-        remarks = {name: remark for name, remark in document.remarks.items() if self._remarks.get(name) != remark}
-        self._remarks = document.remarks
+        all_remarks = document.remarks | dict.fromkeys(_keys_of_other_members(conversion) - self._reported, _NOT_IN_MEMBER)
+        remarks = {name: remark for name, remark in all_remarks.items() if self._remarks.get(name) != remark}
+        self._remarks = all_remarks
         return self._lines(document, remarks, unread)
 
     def _lines(self, document: Document, remarks: Mapping[str, str], unread: Collection[str]) -> list[str]:
@@ -140,6 +142,17 @@ def _read_without_field(conversion: Conversion, names: Collection[str]) -> set[s
     offers = [offer for key, offer in document.offers.items() if key in places]
     read, unread = read_offers(conversion, offers, is_thorough=any(map(may_rename, document.models.values())))
     return {key for offer in (*read, *extra_offers(offers)) for key in offer.keys} - unread
+
+
+def _keys_of_other_members(conversion: Conversion) -> set[str]:
+    """Return the keys that fit one model of a union, where pydantic has chosen another model that lacks their field."""
+    found = set()
+    for key, (expected, names) in conversion.document.union_choices.items() if not conversion.wrong else ():
+        chosen: Any = type(field_at(conversion.instance, tuple(key.split("/"))))
+        if chosen is not class_of(expected) and is_model(chosen) and pydantic_config(chosen).get("extra") != "allow":
+            declared = {str(path[0]) for field in fields_of(chosen) for path in (*field.paths, *zip(field.names))}
+            found |= {f"{key}/{name}" for name in names if name.partition("/")[0] not in declared}
+    return found
 
 
 def _model_folder(document: Document, name: str) -> str:
