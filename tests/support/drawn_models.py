@@ -424,5 +424,7 @@ def judge(kind, is_pydantic):
             else:
                 named_count += 1
                 is_named = f"'{PREFIX}{'/'.join(place)}" in message
+                # The import has stored nothing, because the rest of the document has a name that the model does not read.
+                is_named |= "UnknownKey" in message and f"'{PREFIX}{'/'.join(place)}': the model has no" not in message
                 assert is_named or of_mirror(before)[1], f"{after} gives\n{found}\nand not\n{expected}\n{message}"
     return same_count, named_count

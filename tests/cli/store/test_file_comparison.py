@@ -337,3 +337,8 @@ def test_a_list_that_is_computed_from_a_table_blames_each_entry_once():
     findings = SettingsReader(Waits, "").check({f"waits/{number}": b"1" for number in range(10)})
     comparison = compare(Waits, {"waits": dict.fromkeys("0123456789", 1)}, findings.conversion, (), ())
     assert 20 == sum(map(len, comparison.wrong.values()))
+
+
+def test_an_unknown_name_in_a_table_that_is_stored_as_json_is_named_with_its_entry(store):
+    _, messages = store.imports(create_model("M", dbs=(OrderedDict[str, Db], ...)), {"dbs": {"z": {"hots": "a"}, "a": {}}})
+    assert "'p/dbs/z/hots': the model has no such field; did you mean 'p/dbs/z/host'?" in messages

@@ -133,6 +133,8 @@ class _Place(NamedTuple):
     #: Whether an `AliasPath` leads here. Where the annotation leaves the type open, such as `bool | str` or `Any`, the value then
     #: has the type that its text has in JSON, and a default instance does not apply. Released programs rely on that.
     is_below_alias_path: bool = False
+    #: Within the JSON of the key, the names that lead here, each after a slash.
+    within: str = ""
 
 
 class Member(NamedTuple):
@@ -551,18 +553,21 @@ class Document:
         document: dict[str, object] = OwnDocument(container) if is_own else {}
         if not given:
             return document
-        place = _Place(place.key, place.is_in_pydantic or is_pydantic(container))
+        place = _Place(place.key, place.is_in_pydantic or is_pydantic(container), within=place.within)
         annotations, other = {}, Any
         if has_fields(container):
             fields = (*alias_tables(container), *fields_of(container))
             annotations = {name: field.annotation for field in fields for name in field.names}
             if pydantic_config(container).get("extra") != "allow":
                 unknown = (name for name in given if name not in self._knowledge.names(container)[0])
-                self.offers_in_json += [Offer(container, document, name, f"{place.key}/{name}", {}) for name in unknown]
+                self.offers_in_json += [
+                    Offer(container, document, name, f"{place.key}{place.within}/{name}", {}) for name in unknown
+                ]
         else:
             other = item_annotation(container)
         for name, item in given.items():
-            document[name] = self._adjusted(self._knowledge.spelling(annotations.get(name, other)), place, item)
+            inner = place._replace(within=f"{place.within}/{name}") if isinstance(item, dict | list) else place
+            document[name] = self._adjusted(self._knowledge.spelling(annotations.get(name, other)), inner, item)
         return document
 
 

@@ -7,7 +7,7 @@ from contextlib import suppress
 from copy import copy
 from typing import Any
 
-from hraft.client.mirrors.settings.models import MISSING, computed_names, fields_of, is_model, is_same
+from hraft.client.mirrors.settings.models import MISSING, computed_names, fields_of, is_model, is_same, is_settings
 
 Path = tuple[str, ...]
 
@@ -38,8 +38,10 @@ def field_at(instance: object, path: Path) -> object:
     for name in path:
         kind: Any = type(instance)
         if is_model(kind):
-            attribute = next((field.attribute for field in fields_of(kind) if name in field.names), name)
-            instance = getattr(instance, attribute, MISSING)
+            attributes = {each: field.attribute for field in fields_of(kind) for each in field.names}
+            if name not in attributes and is_settings(kind):  # It takes its names in any case.
+                name, attributes = name.lower(), {each.lower(): attribute for each, attribute in attributes.items()}
+            instance = getattr(instance, attributes.get(name, name), MISSING)
         elif isinstance(instance, Mapping) and name in instance:
             instance = instance[name]
         else:

@@ -96,6 +96,8 @@ def _parts(annotation: Any, document: object) -> Iterator[tuple[str, Any, object
 def _of_pydantic(error: Mapping[str, Any], document: object, path: tuple[str, ...]) -> Mismatch:
     is_missing = error["type"] == "missing"
     for number, part in enumerate(error["loc"], 1):
+        if number == 1 and isinstance(document, dict) and part not in document:  # A `BaseSettings` takes a name in any case.
+            part = next((name for name in document if not is_missing and name.lower() == str(part).lower()), part)
         # The other parts are the tags and the alternatives of unions.
         if isinstance(document, dict) and (part in document or (is_missing and number == len(error["loc"]))):
             path, document = (*path, str(part)), document.get(part)
