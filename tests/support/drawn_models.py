@@ -339,9 +339,9 @@ def _mirrored(model, document):
     """
     text = json.dumps(document)
     keys = list(read_keys(text.encode(), "a.json", None, id).items())
-    random = Random(text)
-    random.shuffle(keys)
-    if random.random() > _STORED_SHARE:
+    chance = Random(text)
+    chance.shuffle(keys)
+    if chance.random() > _STORED_SHARE:
         reader, values = SettingsReader(model, PREFIX), {name.decode(): bytes(value) for name, value in keys}
         return reader.read(values, list(values)), " ".join(reader.warnings)
     with MirroredStore() as store:
