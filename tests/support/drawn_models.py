@@ -331,6 +331,12 @@ def _contains(value, text):
     return _contains(fields | getattr(value, "__dict__", {}) | (getattr(value, "model_extra", None) or {}), text)
 
 
+def _without_unheard(document):
+    if not isinstance(document, dict):
+        return document
+    return {name: _without_unheard(value) for name, value in document.items() if name != "unheard"}
+
+
 def _mirrored(model, document):
     """Write the keys of a document in a random order. Return the value or the error of a new mirror, and its log.
 
@@ -387,8 +393,10 @@ def judge(kind, is_pydantic):
         found, log = _mirrored(model, document)
         if isinstance(found, InvalidSettings):
             return None, str(found)
-        if "unheard" in json.dumps(document):
-            assert "unheard'" in log or _contains(found, "unheard"), f"an unknown key in {document} is neither read nor logged"
+        if "unheard" in json.dumps(document) and "unheard'" not in log and not _contains(found, "unheard"):
+            # The library also reads a name if that makes it choose another model of a union.
+            is_read = of_library(_without_unheard(document)) != of_library(document) == _shown(found)
+            assert is_read, f"an unknown key in {document} is neither read nor logged: {found!r}, {log}"
         if _shown(found) == of_library(document):
             return _shown(found), ""
         with suppress(Exception):  # Keys are text, so a mirror is never strict. That can change the model of a union.

@@ -171,8 +171,8 @@ class Document:
         self.offers_in_json: list[Offer] = []
         #: The members of unions that have offers, inner ones first.
         self.members: list[Member] = []
-        #: For the key of each union with keys below it, the member by which these keys were read, and their names.
-        self.union_choices: dict[str, tuple[Any, Collection[str]]] = {}
+        #: For the key of each union with keys below it, the member by which these keys were read, and these keys.
+        self.union_choices: dict[str, tuple[Any, Values]] = {}
         #: Sentences about keys that may be lost, with {} for the key.
         self.remarks: dict[str, str] = {}
         #: The model that was read from each folder, and for the folder of each mapping how its entries were read.
@@ -203,6 +203,10 @@ class Document:
         container = next(iter(self._knowledge.spelling(model).containers), model)
         self.content = self._below(container, "", values, _Place("", is_pydantic(model), may_rename(model)))
         return self
+
+    def keys_without_field(self, model: Any, values: Values) -> set[str]:
+        """Return those of the keys that no declared field of another model would take."""
+        return values.keys() - Document(self._knowledge, (), {}).read(model, values).used
 
     # --- keys ------------------------------------------------------------------------------------
 

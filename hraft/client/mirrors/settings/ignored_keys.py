@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
 from difflib import get_close_matches
 from functools import lru_cache
 from typing import Any
@@ -147,11 +148,11 @@ def _read_without_field(conversion: Conversion, names: Collection[str]) -> set[s
 def _keys_of_other_members(conversion: Conversion) -> set[str]:
     """Return the keys that fit one model of a union, where pydantic has chosen another model that lacks their field."""
     found = set()
-    for key, (expected, names) in conversion.document.union_choices.items() if not conversion.wrong else ():
+    for key, (expected, values) in conversion.document.union_choices.items() if not conversion.wrong else ():
         chosen: Any = type(field_at(conversion.instance, tuple(key.split("/"))))
-        if chosen is not class_of(expected) and is_model(chosen) and pydantic_config(chosen).get("extra") != "allow":
-            declared = {str(path[0]) for field in fields_of(chosen) for path in (*field.paths, *zip(field.names))}
-            found |= {f"{key}/{name}" for name in names if name.partition("/")[0] not in declared}
+        if chosen is not class_of(expected) and is_model(chosen):
+            with suppress(Exception):  # A default factory of the program has failed.
+                found |= {f"{key}/{name}" for name in conversion.document.keys_without_field(chosen, values)}
     return found
 
 

@@ -36,6 +36,8 @@ def value_at(document: object, path: Path) -> object:
 def field_at(instance: object, path: Path) -> object:
     """Return a part of an instance. Where the names lead no further, return all that is there."""
     for name in path:
+        if getattr(instance, "__pydantic_root_model__", False):
+            instance = vars(instance).get("root")
         kind: Any = type(instance)
         if is_model(kind):
             attributes = {each: field.attribute for field in fields_of(kind) for each in field.names}
