@@ -47,8 +47,10 @@ CACHE_START_SECONDS = 3.0
 _GUARD_SECONDS = 2.0
 #: How long `close` of a blocking mirror waits for the disk.
 _LAST_WRITE_SECONDS = 10.0
-#: A watch that connects within this time after a reading continues it without a comparison. No node restarts so fast.
+#: A watch that connects within this time after a reading continues the reading without a comparison. No node restarts so fast.
 _CONTINUED_SECONDS = 0.2
+#: The same for a watch that is merely slow, as with TLS on a busy machine. A client notices a restart by a failed attempt.
+_CONTINUED_WITHOUT_FAILURE_SECONDS = 5.0
 #: The pause after a cancellation. An event loop that is ending cancels all tasks, and must not get a new one.
 _RESTART_SECONDS = 1.0
 #: With more keys than this, `sync` first asks whether it has to read them.
@@ -403,7 +405,7 @@ class Follower:
             await self.scope.pause(MIRROR_REFUSED_SECONDS)
 
     async def _follow(self, must_read: bool) -> None:
-        read_at = self._driver.seconds()
+        read_at, failures_count = self._driver.seconds(), self.caller.failed_attempts_count
         while self.scope.reason is None:
             try:
                 if must_read:
@@ -411,10 +413,11 @@ class Follower:
                         await self._read_or_find_cache(inf)
                     if not self.has_read:  # It has found the cache.
                         continue
-                    must_read, read_at = False, self._driver.seconds()
+                    must_read = False
+                    read_at, failures_count = self._driver.seconds(), self.caller.failed_attempts_count
                 if self.cache is not None:
                     self.cache.start()
-                await self._watch_changes(read_at)
+                await self._watch_changes(read_at, failures_count)
             except Closed:
                 return
             except Unavailable:
@@ -430,11 +433,13 @@ class Follower:
                 self.attempted.set()
                 await self.scope.pause(MIRROR_REFUSED_SECONDS)
 
-    async def _watch_changes(self, read_at: float) -> None:
-        """Apply changes until the watch ends."""
+    async def _watch_changes(self, read_at: float, failures_count: int) -> None:
+        """Apply changes until the watch ends. The keys were read at `read_at`, when the client had so many failed attempts."""
 
         async def compare() -> None:
-            if watch.has_connected or self._driver.seconds() - read_at > _CONTINUED_SECONDS:
+            has_failed = self.caller.failed_attempts_count != failures_count
+            continued_seconds = _CONTINUED_SECONDS if has_failed else _CONTINUED_WITHOUT_FAILURE_SECONDS
+            if watch.has_connected or self._driver.seconds() - read_at > continued_seconds:
                 await self._compare(watch)
 
         with self._guard:

@@ -79,6 +79,8 @@ class Caller:
         self.credentials = credentials
         #: Why the last attempt of any call has failed or is late, or None after a response. For messages to a waiting user.
         self.last_error: str | None = None
+        #: How many attempts of all calls have got no response, or one that made the call try again.
+        self.failed_attempts_count = 0
         #: The node that received the last request.
         self.last_url = ""
         #: When the oldest call without a result began, or None if there is none, and when it gives up at the latest.
@@ -368,6 +370,7 @@ class _Call:
                         return replace(response, waited_until=waited_until)
                     is_in_doubt = self._has_unknown_outcome and not is_result_of_all_attempts(request, response)
                     return replace(response, had_unknown_outcome=True) if is_in_doubt else response
+                caller.failed_attempts_count += 1
                 # A node that redirects on request has not failed, even if the redirect leads nowhere: it can still forward.
                 has_redirected = way.may_redirect and response is not None and response.status in (307, 421)
                 self._attempt_failed(way.url, verdict, has_redirected)

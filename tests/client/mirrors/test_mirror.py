@@ -7,6 +7,7 @@ from typing import Any
 from unittest.mock import patch
 
 from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
 
 from hraft import limits
 from hraft.client.drivers.interface import NoThread
@@ -220,6 +221,40 @@ class MirrorTests(MirrorCase):
             self.assertEqual({"a": "old", **({"b": "new"} if writes_count else {})}, texts(mirror))
             self.cluster.apply(Set(b"flags/a", b"newer"))
             self.assertEqual("newer", mirror["a"].text)
+
+    def slow_watch(self, seconds, meanwhile=lambda: None):
+        def fault(received):
+            meanwhile()
+            return deferLater(self.cluster.clock, seconds, self.cluster.answer, received)
+
+        return fault
+
+    def test_a_watch_that_connects_slowly_does_not_read_the_keys_again(self) -> None:
+        self.cluster.apply(Set(b"flags/a", b"1"))
+        self.cluster.faults.extend([self.cluster.passed, self.slow_watch(2)])
+        mirror = self.begun()
+        self.cluster.apply(Set(b"flags/a", b"2"))
+        self.cluster.advance(3, step=0.05)
+        self.assertEqual({"a": "2"}, texts(mirror))
+        self.assertEqual(["/v1/kv", "/v1/watch"], [request.path for request in self.cluster.received])
+
+    def test_a_store_that_is_put_back_before_the_first_watch_connects(self) -> None:
+        """The client notices the restart by a failed attempt, or by the time that has passed."""
+        for failures, seconds in (1, 1), (0, 6):
+            self.setUp()
+            earlier = self.cluster.store.restored(self.cluster.store.snapshot())
+            self.cluster.apply(Set(b"flags/a", b"lost"))
+
+            def put_back(earlier=earlier):
+                self.cluster.store = earlier
+                self.cluster.apply(Set(b"flags/b", b"new"))
+
+            self.cluster.faults.extend([self.cluster.passed, *[self.cluster.lose_request] * failures])
+            self.cluster.faults.append(self.slow_watch(seconds, put_back))
+            with patch("hraft.client.routing.caller.attempt_seconds", return_value=9):
+                mirror = self.begun()
+                self.cluster.advance(8, step=0.05)
+            self.assertEqual({"b": "new"}, texts(mirror))
 
     def test_another_node(self) -> None:
         """If the store is the same, `on_change` still gets each revision."""
