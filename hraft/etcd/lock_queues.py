@@ -103,8 +103,12 @@ class LockQueues:
 
         def ended(result: Any) -> Any:
             del self._tasks[task]
-            is_stopped = self._is_stopped and isinstance(result, Failure) and result.check(CancelledError)
-            return Failure(_stopped()) if is_stopped else result
+            if not isinstance(result, Failure):
+                return result
+            result.cleanFailure()  # Its traceback is a reference cycle with the frames of the call.
+            if self._is_stopped and result.check(CancelledError):
+                return Failure(_stopped())
+            return result
 
         task = Deferred.fromCoroutine(work)
         self._tasks[task] = is_call

@@ -214,8 +214,9 @@ class Observation:
         yield
 
     def _end(self, stream: Stream, error: EtcdError) -> None:
+        last = self._last
         self.remove()
-        stream.end(self._last(error))
+        stream.end(last(error))
 
     def is_full(self, _: object = None) -> None:
         """Do nothing: the stream is asked before each message."""
@@ -227,6 +228,7 @@ class Observation:
 
     def remove(self, _: object = None) -> None:
         self._counted_in.discard(self)
+        self._last = lambda _: b""  # It may be a method of the stream, which would be a reference cycle.
         timer, self._timer = self._timer, None
         if timer is not None:
             timer.cancel()

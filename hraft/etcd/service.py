@@ -255,7 +255,8 @@ class EtcdService:
         async def ask(node: NodeService) -> LeaseResponse:
             try:
                 times = await self._leases.keep_alive(message.id)
-            except errors.LeaseNotFound:
+            except errors.LeaseNotFound as error:
+                error.__traceback__ = None  # It is a reference cycle with the failed Deferred.
                 await node.confirm_read()  # This node may still have the lease and its keys.
                 return LeaseResponse(self.header(), message.id)
             return LeaseResponse(self.header(), message.id, times.ttl_seconds)
@@ -274,7 +275,8 @@ class EtcdService:
         async def ask(node: NodeService) -> LeaseResponse:
             try:
                 times = await self._leases.times(message.id)
-            except errors.LeaseNotFound:
+            except errors.LeaseNotFound as error:
+                error.__traceback__ = None  # As in `keep_alive`.
                 times = None
             await node.confirm_read()  # This node may not have applied the last keys yet, or the end of the lease.
             lease = self.store.lease(message.id)

@@ -31,6 +31,10 @@ class H2State(H2Connection):
         self.encoder = _Encoder()
         self._counted_streams_count = 0
 
+    def release(self) -> None:
+        """Break the reference cycle between this object and its own methods. No frame can be received afterwards."""
+        self._frame_dispatch_table = {}
+
     @property
     def open_inbound_streams(self) -> int:
         """The number at the last count. `h2` asks for each new stream, visits all of them, and only then frees closed ones."""

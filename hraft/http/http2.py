@@ -313,6 +313,7 @@ class Http2Connection(protocol.Protocol):
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._is_closing = True
         self._stop()
+        self._h2.release()
         self._site.closed(self)
 
     def readConnectionLost(self) -> None:

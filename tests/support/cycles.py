@@ -1,16 +1,15 @@
-"""Find objects that only a garbage collection releases. Nodes create few of them by design (`hraft.server.process`)."""
+"""Find objects that only a garbage collection releases. Nodes create few of them by design (`hraft.server.garbage`)."""
 
 from __future__ import annotations
 
 import gc
 from collections.abc import Callable
 
-#: Cycles of small objects that a library creates for each request are released by the frequent collections of young objects.
 _LARGE_BYTES = 10_000
 
 
 def kept_by_cycles(scenario: Callable[[], object]) -> set[str]:
-    """Run the scenario without garbage collections. Return what it left behind: types of hraft, and "large data"."""
+    """Run the scenario without garbage collections. Return the types of all objects that it left behind, and "large data"."""
     gc.freeze()  # Earlier garbage, too.
     gc.disable()
     gc.set_debug(gc.DEBUG_SAVEALL)
@@ -23,7 +22,7 @@ def kept_by_cycles(scenario: Callable[[], object]) -> set[str]:
             for each in gc.garbage
             for part in gc.get_referents(each)
         )
-        return {name for name in names if name.startswith("hraft.")} | ({"large data"} if has_data else set())
+        return names | ({"large data"} if has_data else set())
     finally:
         gc.set_debug(0)
         gc.garbage.clear()

@@ -82,6 +82,7 @@ def listening_port(cleanups):
 #: Returns an object of each class whose names are set by its constructor.
 INSTANCES = {
     "aiohttp.TCPConnector": lambda cleanups: TCPConnector(loop=cleanups.enter_context(closing(new_event_loop()))),
+    "h2.connection.H2Connection": lambda cleanups: H2Connection(),
     "twisted.web.client.HTTPConnectionPool": lambda cleanups: HTTPConnectionPool(Clock()),
     "twisted.internet.endpoints.HostnameEndpoint": lambda cleanups: HostnameEndpoint(MemoryReactorClock(), "node_1", 11000),
     "twisted.internet.epollreactor.EPollReactor": epoll_reactor,
