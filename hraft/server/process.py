@@ -42,6 +42,7 @@ _LOG_WRITE_BYTES = 32 * 1024
 _SELECT_FILES_COUNT = 1024
 #: Thresholds of the garbage collector. Python's default of 700 young objects is less than the number of clients. A collection of
 #: the middle generation visits ten times as many objects, and must fit into a turn. A full one comes after a million objects.
+#: They only apply while the node has few clients (`hraft.server.garbage`).
 _GC_THRESHOLDS = (4_000, 10, 25)
 #: Options of glibc's mallopt(3). Larger blocks than _OWN_PAGES_BYTES get their own pages, which return to the system when freed.
 #: Up to _FREE_BYTES may stay free at the end of the heap.
