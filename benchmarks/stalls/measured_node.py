@@ -24,7 +24,7 @@ class Turn(NamedTuple):
 
     ended_at: float
     cpu_seconds: float
-    #: The part of it for full garbage collections.
+    #: The longest garbage collection in it, of any generation.
     collection_seconds: float
 
 
@@ -42,13 +42,18 @@ class _MeasuredPoller:
         self._poller = poller
         self._record = record
         self._began_cpu = self._collection_seconds = self._collection_began = 0.0
+        self._other_collections: list[Turn] = []
         gc.callbacks.append(self._collected)
 
     def _collected(self, phase: str, details: dict[str, int]) -> None:
-        if details["generation"] == 2 and threading.current_thread() is threading.main_thread():
-            if phase == "stop":
-                self._collection_seconds += time.thread_time() - self._collection_began
+        if phase == "start":
             self._collection_began = time.thread_time()
+            return
+        seconds = time.thread_time() - self._collection_began
+        if threading.current_thread() is threading.main_thread():
+            self._collection_seconds = max(self._collection_seconds, seconds)
+        elif seconds >= RECORDED_SECONDS:  # The reactor waits for a collection in another thread, too.
+            self._other_collections.append(Turn(time.monotonic(), seconds, seconds))
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._poller, name)
@@ -57,8 +62,9 @@ class _MeasuredPoller:
         """Wait for events, as `select.epoll.poll` does."""
         cpu_seconds = time.thread_time() - self._began_cpu
         if self._began_cpu and cpu_seconds >= RECORDED_SECONDS:
-            self._record.write(f"{time.monotonic()} {cpu_seconds} {self._collection_seconds}\n")
-            self._record.flush()
+            print(*Turn(time.monotonic(), cpu_seconds, self._collection_seconds), file=self._record, flush=True)
+        while self._other_collections:
+            print(*self._other_collections.pop(), file=self._record, flush=True)
         events = self._poller.poll(timeout, maximum_count)
         self._began_cpu, self._collection_seconds = time.thread_time(), 0.0
         return events

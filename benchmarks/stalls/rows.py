@@ -7,6 +7,7 @@ import base64
 import json
 import math
 import time
+from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, NamedTuple, TypeVar
@@ -16,9 +17,10 @@ import grpc
 from msgspec import Struct
 
 from benchmarks.stalls.bystander import post
+from benchmarks.stalls.crowds import GrpcClient, HttpWatcher
 from hraft import AsyncioClient, Put, limits
 from hraft.etcd import messages
-from hraft.etcd.protobuf import encode
+from hraft.etcd.protobuf import decode, encode
 
 T = TypeVar("T")
 Meter = Callable[[str], AbstractContextManager[None]]
@@ -27,9 +29,11 @@ _CHANNELS_COUNT = 20
 
 
 class Row(NamedTuple):
-    run: Callable[[int, Meter], Coroutine[Any, Any, None]]
+    run: Callable[..., Coroutine[Any, Any, None]]
     #: Whether it runs on etcd, too.
     has_etcd: bool
+    #: Whether `run` takes the value of `--seconds`, after the port and the meter.
+    has_duration: bool = False
 
 
 def _channel(port: int) -> Any:
@@ -163,6 +167,57 @@ async def election(port: int, meter: Meter) -> None:
         await asyncio.sleep(4)
 
 
+# --- crowds -----------------------------------------------------------------------------------------
+
+
+async def crowd_of_watches(port: int, meter: Meter, seconds: float) -> None:
+    count, watchers = 14_000, deque[HttpWatcher]()
+
+    async def connect(number: int) -> None:
+        watcher = HttpWatcher(number)
+        await watcher.connect(port)
+        watchers.append(watcher)
+
+    try:
+        with meter("14,000 watches begin"):
+            await _each(range(count), connect, 50)
+        with meter(f"they come and go for {seconds:g} s, up to 2,000 in a second"):
+            ends_at = time.monotonic() + seconds
+            while time.monotonic() < ends_at:
+                for _ in range(2_000):
+                    watchers.popleft().leave()
+                await asyncio.gather(_each(range(2_000), connect, 50), asyncio.sleep(1))
+    finally:
+        for watcher in watchers:
+            watcher.leave()
+
+
+async def crowd_of_grpc_clients(port: int, meter: Meter, seconds: float) -> None:
+    count, channel, clients = 7_000, _channel(port), list[GrpcClient]()
+    leases = list[int]()
+
+    async def grant(_: int) -> None:
+        granted = await _call(channel, "Lease/LeaseGrant", messages.LeaseGrantRequest(3600))
+        leases.append(decode(messages.LeaseResponse, granted).id)
+
+    async def connect(lease: int) -> None:
+        client = GrpcClient(lease)
+        await client.connect(port)
+        clients.append(client)
+
+    await _each(range(count), grant, 50)
+    try:
+        with meter("7,000 gRPC clients connect"):
+            await _each(leases, connect, 50)
+        with meter(f"they renew their leases together for {seconds:g} s, up to once in a second"):
+            ends_at = time.monotonic() + seconds
+            while time.monotonic() < ends_at:
+                await asyncio.gather(*(client.renew() for client in clients), asyncio.sleep(1))
+    finally:
+        for client in clients:
+            client.leave()
+
+
 # --- leases -----------------------------------------------------------------------------------------
 
 
@@ -245,6 +300,8 @@ ROWS = (
     Row(http_watchers, has_etcd=False),
     Row(grpc_watchers, has_etcd=True),
     Row(election, has_etcd=False),
+    Row(crowd_of_watches, has_etcd=False, has_duration=True),
+    Row(crowd_of_grpc_clients, has_etcd=False, has_duration=True),
     Row(many_leases, has_etcd=False),
     Row(large_lease, has_etcd=True),
     Row(history, has_etcd=False),
