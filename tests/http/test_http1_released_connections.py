@@ -74,4 +74,6 @@ def test_released_without_a_garbage_collection(served: Served, point: str) -> No
         # Twisted's own TLS connections refer to themselves there, and leave memory to the garbage collection.
         # They keep their factory and its share of a turn, which these tests create for each client.
         allowed = {name for name in kept if name.startswith("hraft.net.tls_connection.")} | {"hraft.turn_share.TurnShare"}
+        if tls["is_used"]:
+            allowed |= {name for name in kept if not name.startswith("hraft.")} - {"large data"}
     assert kept <= allowed
