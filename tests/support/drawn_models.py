@@ -426,6 +426,8 @@ def judge(kind, is_pydantic):
                     continue  # The library refuses it under another name of its table, so only an error can name it.
                 if other is None and isinstance(of_library(more), str) and place[0] == "outer" and "old_" in "".join(place[:-1]):
                     continue  # A known limit: below an alias path and an old name, the mirror refuses it like the library.
+                if other is not None and "unheard' to a union" in message:
+                    continue  # The unknown key fits another model of a union, and the mirror warns of the consequence.
                 if other is not None and f"'{PREFIX}{'/'.join(place)}'" in message:
                     continue  # The models of a union read its text differently, and the check says so.
                 if other is not None and other == _shown(_mirrored(model, after)[0]):

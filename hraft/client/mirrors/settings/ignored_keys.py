@@ -23,7 +23,10 @@ _EXPLAINED_COUNT = 10
 _LISTED_COUNT = 100
 #: After one change, the most names that are compared with the names of fields.
 _COMPARED_COUNT = 200
-_NOT_IN_MEMBER = "passes {} to a union, but the model that pydantic has chosen has no such field"
+_NOT_IN_MEMBER = (
+    "passes {} to a union, but the model that pydantic has chosen has no such field; "
+    "the other keys of that union may be read by the wrong types until this key is deleted or corrected"
+)
 
 
 class IgnoredKeys:
