@@ -166,6 +166,7 @@ class Settings:
     number: int
 
 client = BlockingClient(sys.argv[1], deadline_seconds=3600)  # A thread that waits for itself must not get away with it.
+client.delete_prefix("forked/")  # The model would report the other keys.
 client.put("forked/number", "5")
 with client.mirror("forked/", model=Settings, start_timeout_seconds=3600) as settings:
     logging.getLogger("hraft").addFilter(lambda record: settings.sync())
