@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from datetime import timezone
 from email.utils import parsedate_to_datetime
 from typing import Any
 
@@ -64,10 +65,16 @@ class Response(Struct, frozen=True):
         if text.isdecimal():
             return float(text)
         try:
-            now = parsedate_to_datetime(self.headers["date"]).timestamp() if "date" in self.headers else wall_seconds
-            return max(0.0, parsedate_to_datetime(text).timestamp() - now)
+            now = _unix_seconds(self.headers["date"]) if "date" in self.headers else wall_seconds
+            return max(0.0, _unix_seconds(text) - now)
         except (ValueError, OverflowError):
             return 0.0
+
+
+def _unix_seconds(http_date: str) -> float:
+    """Return the time of an HTTP date, which is in UTC even if it names no zone. Raises ValueError, OverflowError."""
+    moment = parsedate_to_datetime(http_date)
+    return moment.replace(tzinfo=moment.tzinfo or timezone.utc).timestamp()
 
 
 def revision_of(response: Response) -> int | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from itertools import pairwise
 
 import pytest
@@ -11,6 +12,7 @@ from hraft.client.errors import OutcomeUnknown, Unavailable
 from tests.client.client_cases import client_on
 from tests.support.client_calls import outcome_of
 from tests.support.fake_cluster import FakeCluster, Response
+from tests.support.requirements import needs_posix
 
 STATUSES = (429, 502, 503, 504)
 DATE = "Mon, 01 Mar 2027 10:00:00 GMT"
@@ -101,3 +103,17 @@ def test_429_does_not_settle_an_earlier_attempt():
     proxy.cluster.faults.append(proxy.cluster.lose_answer)
     proxy.refuse(99, 429, {"Retry-After": "1"})
     assert isinstance(proxy.outcome(proxy.client.increment("a")), OutcomeUnknown)
+
+
+@needs_posix
+def test_a_date_without_a_zone_is_in_utc(monkeypatch):
+    proxy = Proxy()
+    try:
+        with monkeypatch.context() as patched:
+            patched.setenv("TZ", "JST-9")
+            time.tzset()
+            proxy.refuse(2, 503, {"Retry-After": "Sun Nov  6 08:49:40 1994", "Date": "Sun, 06 Nov 1994 08:49:37 GMT"})
+            assert 0 == proxy.outcome(proxy.client.count("a"))
+    finally:
+        time.tzset()
+    assert [3] == [int(seconds) for seconds in proxy.pauses()]
