@@ -75,6 +75,13 @@ def complaint_about(item: pytest.Item, known: set[str]) -> str | None:
 
 
 @pytest.fixture(autouse=True)
+def no_open_mirrors() -> None:
+    """The mirrors that earlier tests have left open must not cause a warning in this one."""
+    if (open_mirrors := sys.modules.get("hraft.client.mirrors.open_mirrors")) is not None:
+        open_mirrors.forget_all()
+
+
+@pytest.fixture(autouse=True)
 def clean_reactor() -> Iterator[None]:
     """Fail a test that leaves a timer or a socket in the reactor, where it would disturb a later test."""
     before = _in_reactor()

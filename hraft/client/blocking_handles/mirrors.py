@@ -6,6 +6,7 @@ import atexit
 from collections.abc import Callable
 from contextlib import suppress
 from copy import copy
+from math import inf
 from types import TracebackType
 from typing import TYPE_CHECKING, TypeVar
 
@@ -13,10 +14,12 @@ from hraft import limits
 from hraft.client import isolation
 from hraft.client.blocking_handles.forks import Inherited, check_process, living_objects
 from hraft.client.blocking_handles.methods import check_place
+from hraft.client.drivers import uwsgi
 from hraft.client.drivers.blocking import run
 from hraft.client.drivers.blocks import block_of, owning_block
-from hraft.client.errors import ClientError, Unavailable
-from hraft.client.mirrors.follower import Follower
+from hraft.client.errors import BadResponse, ClientError, Closed, Refused, Unavailable
+from hraft.client.mirrors.cache import REFRESH_SECONDS
+from hraft.client.mirrors.follower import MIRROR_REFUSED_SECONDS, Follower
 from hraft.client.mirrors.mirror import F, FollowerSlot, KeysHandle, MirrorHandle, SettingsHandle
 from hraft.client.mirrors.typed_follower import TypedFollower
 from hraft.client.routing.scope import FORKED, RELEASED, Scope
@@ -36,6 +39,10 @@ _CONVERSION_SECONDS = 10.0
 _AFTER_FORK_SECONDS = 1.0
 #: How long the first read in a child waits for a node, before it takes the content of the parent.
 _INHERITED_SECONDS = 0.25
+#: The same wait if the parent had no thread for the mirror, so that its content can be very old.
+_OLD_CONTENT_SECONDS = 3.0
+#: In a mirror without a thread, a read loads the keys again after this time.
+_POLL_INTERVAL_SECONDS = 1.0
 
 
 class BlockingSlot(FollowerSlot[F], Inherited):
@@ -43,23 +50,37 @@ class BlockingSlot(FollowerSlot[F], Inherited):
 
     def __init__(self, create: Callable[[], F]) -> None:
         super().__init__(create)
+        if self.follower.has_callback and uwsgi.lacks_threads():
+            raise RuntimeError(
+                f"the mirror of {self.follower.display_prefix!r} cannot call on_change, because uWSGI runs no threads between "
+                "requests: set its option enable-threads"
+            )
         self.has_block = False
+        self._inherited_seconds = _INHERITED_SECONDS
         self._follow_forks()
 
     def renew(self) -> F:
         #: Whether the program has read the mirror, and until when reads wait for its first content.
         self._is_read = False
         self._first_reading_deadline: float | None = None
+        #: Whether reads load the keys, because uWSGI allows no thread in this process.
+        self.is_polling = uwsgi.will_fork() or uwsgi.lacks_threads()
+        self._next_poll_at = self._next_cache_write_at = -inf
         return super().renew()
 
     def start(self, delay_seconds: float = 0.0) -> None:
         """Load the keys, and follow their changes, in a thread."""
         self.keep_alive()
-        self.follower.start(delay_seconds)
+        if not self.is_polling:
+            self.follower.start(delay_seconds)
+        elif uwsgi.will_fork():
+            uwsgi.call_after_fork(_start_in_worker)
 
     def _after_fork(self) -> None:
         parent = self.follower
         if parent.scope.reason is FORKED:
+            if self.is_polling:
+                self._inherited_seconds = _OLD_CONTENT_SECONDS
             self.renew().inherit(parent)
             # A block belongs to the parent. Its `on_change` must not run in each process of a pool that never uses the mirror.
             if not self.has_block:
@@ -82,23 +103,17 @@ class BlockingSlot(FollowerSlot[F], Inherited):
         follower = self.follower
         if self._is_read:
             return follower
+        if self.is_polling:
+            return self._poll(timeout_seconds)
         if not follower.followers:
             self.start()
         if follower.has_inherited:
-            run(follower.attempted.wait(_INHERITED_SECONDS))
+            run(follower.attempted.wait(self._inherited_seconds))
             self._is_read = True
             return follower
         caller = follower.caller
         began_at = caller.driver.seconds()
-        if timeout_seconds is not None:
-            until = began_at + timeout_seconds
-        elif self._first_reading_deadline is not None:
-            until = self._first_reading_deadline
-        else:
-            until = self._first_reading_deadline = began_at + min(
-                caller.timeouts.deadline_seconds, follower.start_timeout_seconds
-            )
-        if not _wait_for_content(follower, began_at, until):
+        if not _wait_for_content(follower, began_at, self._content_deadline(began_at, timeout_seconds)):
             return follower
         self._is_read = True
         # A program that writes, and then reads the mirror for the first time, expects its write. In an outage, there is none.
@@ -106,6 +121,60 @@ class BlockingSlot(FollowerSlot[F], Inherited):
             with suppress(ClientError):
                 _sync(follower, min(caller.deadline(_FIRST_SYNC_SECONDS), began_at + caller.timeouts.deadline_seconds))
         return follower
+
+    def _content_deadline(self, now: float, timeout_seconds: float | None) -> float:
+        """Return until when a read waits for the first content."""
+        if timeout_seconds is not None:
+            return now + timeout_seconds
+        if self._first_reading_deadline is None:
+            follower = self.follower
+            self._first_reading_deadline = now + min(follower.caller.timeouts.deadline_seconds, follower.start_timeout_seconds)
+        return self._first_reading_deadline
+
+    def _poll(self, timeout_seconds: float | None) -> F:
+        """Like `begun`, for a mirror without a thread: load the keys in the calling thread if they are missing or old."""
+        follower = self.follower
+        now = follower.scope.driver.seconds()
+        deadline = -inf
+        if follower.pairs is None and follower.refusal is None:
+            deadline = self._content_deadline(now, timeout_seconds)
+        if now >= self._next_poll_at:
+            deadline = max(deadline, now + _FIRST_SYNC_SECONDS)
+        if deadline > now and follower.scope.reason is None:
+            self._load(deadline)
+        if follower.pairs is None:
+            follower.cache_tried.set()  # No thread is reading the cache.
+            _wait_for_content(follower, now, now)
+        return follower
+
+    def _load(self, deadline: float) -> None:
+        follower = self.follower
+        seconds = follower.scope.driver.seconds
+        earlier_pairs = follower.pairs
+        self._next_poll_at = deadline  # A log handler may read the mirror during the load.
+        pause_seconds = MIRROR_REFUSED_SECONDS  # Otherwise an outage would delay most requests.
+        try:
+            with uwsgi.forbidding_threads():
+                run(follower.load(deadline))
+            if follower.cache is not None and (follower.pairs != earlier_pairs or seconds() >= self._next_cache_write_at):
+                self._next_cache_write_at = seconds() + REFRESH_SECONDS
+                follower.cache.write_here()
+            pause_seconds = _POLL_INTERVAL_SECONDS
+        except (Unavailable, Closed):
+            pass  # The client has logged the outage.
+        except (Refused, BadResponse) as error:
+            follower.refusal = error
+            follower.scope.log.write("warning", "the mirror of %r cannot read its keys: %s", follower.display_prefix, error)
+        self._next_poll_at = seconds() + pause_seconds
+
+
+def _start_in_worker() -> None:
+    """Start the mirrors in a new uWSGI worker. Without a master, worker 1 is the process that has created them."""
+    check_process()
+    for slot in living_objects():
+        if isinstance(slot, BlockingSlot) and slot.is_polling and not uwsgi.lacks_threads():
+            slot.is_polling = False
+            slot.start()
 
 
 def _wait_for_content(follower: Follower, now: float, until: float) -> bool:
@@ -137,7 +206,9 @@ def _sync(follower: Follower, deadline: float) -> None:
 def _write_caches() -> None:
     """A mirror in a module is never closed, and its threads end with the program."""
     for slot in living_objects():
-        if isinstance(slot, BlockingSlot) and slot.follower.cache is not None and slot.follower.scope.reason is None:
+        if not isinstance(slot, BlockingSlot) or slot.is_polling:  # A polling mirror writes its cache when it loads.
+            continue
+        if slot.follower.cache is not None and slot.follower.scope.reason is None:
             slot.follower.cache.write_here()
 
 
@@ -162,7 +233,9 @@ class _BlockingMirror(MirrorHandle[F]):
         check_place()
         caller = self._slot.follower.caller
         deadline = caller.deadline()
-        _sync(self._slot.begun(caller.timeouts.deadline_seconds), deadline)
+        follower = self._slot.begun(caller.timeouts.deadline_seconds)
+        with uwsgi.forbidding_threads(self._slot.is_polling):
+            _sync(follower, deadline)
 
     def close(self) -> None:
         """Stop following the changes. The content remains.

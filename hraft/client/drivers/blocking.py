@@ -60,6 +60,7 @@ from hraft.client.drivers.interface import (
     response_timeout,
 )
 from hraft.client.drivers.tls import TlsFiles
+from hraft.client.drivers.uwsgi import are_threads_forbidden, forbidding_threads
 from hraft.client.errors import ClientError
 
 _PIECE_BYTES = 64 * 1024
@@ -138,6 +139,8 @@ def _start_thread(work: Callable[[], None], name: str | None) -> None:
 
     if sys.is_finalizing():
         raise NoThread("the interpreter is ending")
+    if are_threads_forbidden.get():
+        raise NoThread("uWSGI allows no thread here")
     try:
         if _gevent("threading"):
             # A greenlet goes on after a fork. `threading` has forgotten it then, and a Thread would end with a KeyError.
@@ -191,7 +194,8 @@ class BlockingDriver:
         _start_thread(work, "hraft-client")
 
     def start_callback(self, task: BackgroundTask) -> None:
-        self.start(task)
+        with forbidding_threads(False):  # A mirror without a thread must not lose a change for `on_change`.
+            self.start(task)
 
     def call_from_finalizer(self, function: Callable[[], object]) -> None:
         function()

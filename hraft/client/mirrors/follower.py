@@ -26,6 +26,7 @@ from hraft import limits
 from hraft.client.calls import Calls, ScopedCalls
 from hraft.client.drivers.interface import NoThread
 from hraft.client.errors import BadResponse, ClientError, Closed, Compacted, Refused, Unavailable
+from hraft.client.mirrors import open_mirrors
 from hraft.client.mirrors.cache import Cache, Pairs, Position, State, name_of
 from hraft.client.mirrors.change_queue import ChangeQueue
 from hraft.client.results import Change, Event, Page
@@ -133,12 +134,15 @@ class Follower:
 
     async def begin(self) -> None:
         """Get the first content, and follow the changes from there."""
-        deadline = self._driver.seconds() + self.start_timeout_seconds
+        await self.load(self._driver.seconds() + self.start_timeout_seconds)
+        self.check_start()
+        self.start()
+
+    async def load(self, deadline: float) -> None:
+        """Read all keys once. A mirror without content can take them from its cache instead."""
         if not await self._begin_with_cache():
             await self._read_or_find_cache(deadline)
         self._show_all()
-        self.check_start()
-        self.start()
 
     async def end(self) -> None:
         """Like `close`, without blocking an event loop for the cache."""
@@ -365,6 +369,7 @@ class Follower:
         self.scope.add(self.attempted.set)
         self.scope.add(self.cache_tried.set)
         if not self.followers and self.scope.reason is None:
+            open_mirrors.add(self.scope, self.display_prefix)
             if self.cache is not None:
                 self._client.last_steps[self.cache] = self._close_with_client
             self._driver.start(self._keep_following, delay_seconds)

@@ -1,0 +1,39 @@
+"""Counts the open mirrors of the process, to warn a program that opens the same one again and again."""
+
+from __future__ import annotations
+
+from weakref import ref
+
+from hraft.client.routing.scope import Scope
+
+_MANY_MIRRORS_COUNT = 20
+
+#: The prefix of each mirror that has started, by its scope.
+_prefixes: dict[ref[Scope], str] = {}
+_reported_prefixes: set[str] = set()
+
+
+def add(scope: Scope, prefix: str) -> None:
+    """Count a mirror until its scope ends. Log one warning if many mirrors of its prefix are open."""
+    if prefix in _reported_prefixes or not scope.log.is_enabled:
+        return
+    # The callback runs no Python code, in which an exception of a signal handler would be lost.
+    _prefixes[ref(scope, _prefixes.pop)] = prefix
+    prefixes = _prefixes.copy()
+    if list(prefixes.values()).count(prefix) < _MANY_MIRRORS_COUNT:
+        return
+    scopes = [reference() for reference, each in prefixes.items() if each == prefix]
+    open_count = sum(each is not None and each.reason is None for each in scopes)
+    if open_count >= _MANY_MIRRORS_COUNT:
+        _reported_prefixes.add(prefix)
+        text = (
+            "this process has %d open mirrors of %r, and each needs its own connection: create the mirror once and share it "
+            "(in Streamlit with st.cache_resource), or close it after use"
+        )
+        scope.log.write("warning", text, open_count, prefix)
+
+
+def forget_all() -> None:
+    """Begin to count anew, for tests."""
+    _prefixes.clear()
+    _reported_prefixes.clear()
