@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import os
+import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
 from typing import cast
+from weakref import ref
 
 from msgspec import Struct
 
@@ -28,6 +30,24 @@ _BRIEF_SECONDS = 0.1
 _MESSAGE_KEYS_COUNT, _MESSAGE_SECONDS = 8, 2.0
 #: How long a waiter that is interrupted tries to leave the queue, before that goes on in the background.
 _INTERRUPTED_SECONDS = 0.5
+
+
+class _ThreadLocks(threading.local):
+    """The blocking locks that the present thread has acquired."""
+
+    def __init__(self) -> None:
+        #: The prefix of each lock, by its lease. The entry of a released lock lasts until its lease is freed.
+        self._prefixes: dict[ref[LeaseKeeper], bytes] = {}
+
+    def add(self, lease: LeaseKeeper, prefix: bytes) -> None:
+        # The callback runs no Python code, in which an exception of a signal handler would be lost.
+        self._prefixes[ref(lease, self._prefixes.pop)] = prefix
+
+    def leases(self, prefix: bytes) -> list[ref[LeaseKeeper]]:
+        return [lease for lease, each in self._prefixes.copy().items() if each == prefix]
+
+
+_thread_locks = _ThreadLocks()
 
 
 class Terms(Struct, frozen=True):
@@ -103,7 +123,7 @@ class Acquisition:
         if has_waited := entry.must_wait:
             if scope.driver.seconds() >= scope.timeout_at:
                 raise LockTimeout
-            scope.driver.start(partial(self._say_waiting, waiting))
+            scope.driver.start(partial(self._say_waiting, waiting, _thread_locks.leases(terms.prefix)))
             if scope.timeout_at < inf:
                 waiting.timeout_at = inf  # Behind another client, the timeout means LockTimeout, also in an outage.
                 scope.driver.start(partial(_time_out, waiting, scope.timeout_at))
@@ -112,6 +132,8 @@ class Acquisition:
         lease.hand_over()
         scope.check()
         self.fence = fence
+        if scope.driver.is_blocking:
+            _thread_locks.add(lease, terms.prefix)
         if has_waited and terms.describe is not None:
             scope.driver.start(partial(self._say_since, fence, lease, terms.describe()))
         return fence, lease
@@ -171,10 +193,21 @@ class Acquisition:
                 put = Put(fence.key, write_holder(holder, self._terms.limit), lease.id)
                 await self._client.txn(_is_held(fence, lease), [put])
 
-    async def _say_waiting(self, waiting: Scope) -> None:
+    async def _say_waiting(self, waiting: Scope, own_leases: list[ref[LeaseKeeper]]) -> None:
+        """Log who holds the lock. `own_leases` are those of earlier acquisitions by the waiting thread."""
         await waiting.pause(_MOMENT_SECONDS)
         holder = await self._holder(waiting) if waiting.reason is None else None
-        if holder is not None and waiting.reason is None:
+        if holder is None or waiting.reason is not None:
+            return
+        own_count = sum((lease := reference()) is not None and lease.is_held for reference in own_leases)
+        # The thread may hold a lock with this name in another cluster, so the process is compared, too.
+        if own_count >= self._terms.limit and holder.process_id == self.process_id:
+            text = (
+                "waiting for the lock %s, which this thread has already acquired: locks are not reentrant, so release "
+                "the earlier acquisition, or use a `with` block"
+            )
+            self.scope.log.write("warning", text, self._terms.name)
+        else:
             self._terms.tell(f"waiting for the lock {self._terms.name}, which is held by {holder}")
 
     async def _holder(self, scope: Scope) -> LockHolder | None:
