@@ -8,6 +8,15 @@ import sys
 
 def main() -> None:
     """Run the command."""
+    try:
+        _run()
+    except ModuleNotFoundError as error:
+        if (error.name or "").partition(".")[0] not in ("click", "twisted", "treq"):
+            raise
+        sys.exit(f"the hraft command needs the module {error.name!r}, which is missing: install hraft again without --no-deps")
+
+
+def _run() -> None:
     if sys.argv[1:2] == ["serve"]:
         from hraft.serve import serve
 

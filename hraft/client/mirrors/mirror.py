@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, ItemsView, Iterator, KeysView, Mapping, ValuesView
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar
 
 from hraft.client.errors import InvalidSettings
 from hraft.client.mirrors.follower import Follower, OnChange
@@ -24,6 +24,12 @@ class FollowerSlot(Generic[F]):
     def __init__(self, create: Callable[[], F]) -> None:
         self._create = create
         self.renew()
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(
+            f"cannot pickle the mirror of {self.follower.display_prefix!r}: pass its content instead, "
+            "such as `mirror.value` or `dict(mirror)`"
+        )
 
     def renew(self) -> F:
         """Replace the follower by one that has not begun. Unless the program can notice it, it ends with the last reference."""

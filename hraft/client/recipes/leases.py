@@ -27,10 +27,18 @@ class LeaseHandle:
         """The id, for `put(..., lease=)`."""
         return self._keeper.id
 
+    @id.setter  # noqa: A003
+    def id(self, value: int) -> None:
+        self._keeper.id = value
+
     @property
     def ttl_seconds(self) -> float:
         """The time to live."""
         return self._keeper.ttl_seconds
+
+    @ttl_seconds.setter
+    def ttl_seconds(self, value: float) -> None:
+        self._keeper.ttl_seconds = value
 
     @property
     def is_held(self) -> bool:
