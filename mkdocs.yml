@@ -64,6 +64,7 @@ nav:
       - Security: security.md
       - Dashboard: dashboard.md
   - With other programs:
+      - Application servers: application-servers.md
       - Celery and rate limits: libraries.md
       - Embedding in frameworks: hosting.md
       - Proxies: proxies.md
