@@ -26,7 +26,7 @@ FEW_CLIENTS_COUNT: Final = 500
 INTERVAL_SECONDS: Final = 0.1
 #: How often the allocated memory blocks are counted, which takes longer with more memory.
 MEMORY_INTERVAL_SECONDS: Final = 10.0
-#: About so many blocks belong to a connection or a watch.
+#: The approximate number of memory blocks for each connection or watch.
 CLIENT_BLOCKS_COUNT: Final = 150
 #: A full collection is due when the node has this many times the expected blocks.
 GROWTH_FACTOR: Final = 2
@@ -38,7 +38,7 @@ class CollectionSchedule:
     """Decides when this process collects garbage. Only for a process that runs nothing but a node.
 
     With few clients, Python decides. With many, only young objects are collected, because closed connections are freed by
-    reference counting. If the memory grows all the same, a full collection follows, however long it takes.
+    reference counting. If the memory still grows, a full collection follows, even if it causes a long pause.
     """
 
     def __init__(self, clock: IReactorTime, clients_count: Callable[[], int]) -> None:

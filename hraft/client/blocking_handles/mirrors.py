@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from copy import copy
 from math import inf
+from traceback import walk_stack
 from types import TracebackType
 from typing import TYPE_CHECKING, TypeVar
 
@@ -19,7 +20,7 @@ from hraft.client.drivers.blocking import run
 from hraft.client.drivers.blocks import block_of, owning_block
 from hraft.client.errors import BadResponse, ClientError, Closed, Refused, Unavailable
 from hraft.client.mirrors.cache import REFRESH_SECONDS
-from hraft.client.mirrors.follower import MIRROR_REFUSED_SECONDS, Follower
+from hraft.client.mirrors.follower import Follower
 from hraft.client.mirrors.mirror import F, FollowerSlot, KeysHandle, MirrorHandle, SettingsHandle
 from hraft.client.mirrors.typed_follower import TypedFollower
 from hraft.client.routing.scope import FORKED, RELEASED, Scope
@@ -43,6 +44,8 @@ _INHERITED_SECONDS = 0.25
 _OLD_CONTENT_SECONDS = 3.0
 #: In a mirror without a thread, a read loads the keys again after this time.
 _POLL_INTERVAL_SECONDS = 1.0
+#: How long such a read waits for a node, and the interval after a failure. Otherwise an outage would delay most requests.
+_POLL_TIMEOUT_SECONDS, _POLL_RETRY_SECONDS = 1.0, 10.0
 
 
 class BlockingSlot(FollowerSlot[F], Inherited):
@@ -50,7 +53,7 @@ class BlockingSlot(FollowerSlot[F], Inherited):
 
     def __init__(self, create: Callable[[], F]) -> None:
         super().__init__(create)
-        if self.follower.has_callback and uwsgi.lacks_threads():
+        if self.follower.has_callback and uwsgi.lacks_threads() and _is_at_module_level():
             raise RuntimeError(
                 f"the mirror of {self.follower.display_prefix!r} cannot call on_change, because uWSGI runs no threads between "
                 "requests: set its option enable-threads"
@@ -63,10 +66,12 @@ class BlockingSlot(FollowerSlot[F], Inherited):
         #: Whether the program has read the mirror, and until when reads wait for its first content.
         self._is_read = False
         self._first_reading_deadline: float | None = None
-        #: Whether reads load the keys, because uWSGI allows no thread in this process.
-        self.is_polling = uwsgi.will_fork() or uwsgi.lacks_threads()
         self._next_poll_at = self._next_cache_write_at = -inf
-        return super().renew()
+        follower = super().renew()
+        #: Whether reads load the keys, because uWSGI allows no thread in this process. Threads do run during a request, so a
+        #: mirror with `on_change` that a request creates gets its thread.
+        self.is_polling = uwsgi.will_fork() or (uwsgi.lacks_threads() and not follower.has_callback)
+        return follower
 
     def start(self, delay_seconds: float = 0.0) -> None:
         """Load the keys, and follow their changes, in a thread."""
@@ -75,16 +80,22 @@ class BlockingSlot(FollowerSlot[F], Inherited):
             self.follower.start(delay_seconds)
         elif uwsgi.will_fork():
             uwsgi.call_after_fork(_start_in_worker)
+            if self.follower.has_callback and self.follower.pairs is None:
+                # A worker can be forked much later. Its `on_change` must get all changes since the import.
+                self._load(self.follower.scope.driver.seconds() + _POLL_TIMEOUT_SECONDS)
 
     def _after_fork(self) -> None:
         parent = self.follower
         if parent.scope.reason is FORKED:
-            if self.is_polling:
+            had_no_thread = self.is_polling
+            follower = self.renew()
+            follower.inherit(parent)
+            if had_no_thread:
                 self._inherited_seconds = _OLD_CONTENT_SECONDS
-            self.renew().inherit(parent)
+                follower.has_old_content = follower.has_inherited
             # A block belongs to the parent. Its `on_change` must not run in each process of a pool that never uses the mirror.
             if not self.has_block:
-                self.start(_AFTER_FORK_SECONDS)
+                self.start(0.0 if had_no_thread else _AFTER_FORK_SECONDS)
 
     @property
     def _scope(self) -> Scope:
@@ -138,8 +149,9 @@ class BlockingSlot(FollowerSlot[F], Inherited):
         deadline = -inf
         if follower.pairs is None and follower.refusal is None:
             deadline = self._content_deadline(now, timeout_seconds)
-        if now >= self._next_poll_at:
-            deadline = max(deadline, now + _FIRST_SYNC_SECONDS)
+        # A change would start a thread for `on_change`. The workers deliver the changes instead.
+        if now >= self._next_poll_at and (follower.pairs is None or not follower.has_callback):
+            deadline = max(deadline, now + _POLL_TIMEOUT_SECONDS)
         if deadline > now and follower.scope.reason is None:
             self._load(deadline)
         if follower.pairs is None:
@@ -152,7 +164,7 @@ class BlockingSlot(FollowerSlot[F], Inherited):
         seconds = follower.scope.driver.seconds
         earlier_pairs = follower.pairs
         self._next_poll_at = deadline  # A log handler may read the mirror during the load.
-        pause_seconds = MIRROR_REFUSED_SECONDS  # Otherwise an outage would delay most requests.
+        pause_seconds = _POLL_RETRY_SECONDS
         try:
             with uwsgi.forbidding_threads():
                 run(follower.load(deadline))
@@ -166,6 +178,11 @@ class BlockingSlot(FollowerSlot[F], Inherited):
             follower.refusal = error
             follower.scope.log.write("warning", "the mirror of %r cannot read its keys: %s", follower.display_prefix, error)
         self._next_poll_at = seconds() + pause_seconds
+
+
+def _is_at_module_level() -> bool:
+    """Return whether the present call comes from the code of a module, as during an import, and not from a request."""
+    return any(frame.f_code.co_name == "<module>" for frame, _ in walk_stack(None))
 
 
 def _start_in_worker() -> None:

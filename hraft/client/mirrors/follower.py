@@ -50,7 +50,8 @@ _GUARD_SECONDS = 2.0
 _LAST_WRITE_SECONDS = 10.0
 #: A watch that connects within this time after a reading continues the reading without a comparison. No node restarts so fast.
 _CONTINUED_SECONDS = 0.2
-#: The same for a watch that is merely slow, as with TLS on a busy machine. A client notices a restart by a failed attempt.
+#: The limit is longer if no attempt of the client has failed since the reading, because TLS on a busy machine makes a watch slow.
+#: A restart nearly always causes a failed attempt. The exceptions are a paused client and a proxy that holds the connection.
 _CONTINUED_WITHOUT_FAILURE_SECONDS = 5.0
 #: The pause after a cancellation. An event loop that is ending cancels all tasks, and must not get a new one.
 _RESTART_SECONDS = 1.0
@@ -116,6 +117,8 @@ class Follower:
         #: The state in the cache, until then.
         self._cached: State | None = None
         self._is_cache_missing = self.has_inherited = False
+        #: Whether the inherited keys are from a parent that did not follow changes, so that the cache may be newer.
+        self.has_old_content = False
 
     def __repr__(self) -> str:
         return f"<mirror of {self.display_prefix!r}: {self.pairs and self.sorted_content()}>"
@@ -241,6 +244,9 @@ class Follower:
 
     async def _begin_with_cache(self, has_waited: bool = False) -> bool:
         """If the cache has keys, take those of a node that responds soon, or else these. Return whether there are keys now."""
+        if self.cache is not None and self.has_old_content:
+            self.has_old_content = False
+            await self._take_newer_cache(self.cache)
         if self.cache is None or self.pairs is not None:
             return False
         deadline = min(self.caller.deadline(), self.caller.deadline(min(CACHE_START_SECONDS, self.start_timeout_seconds)))
@@ -272,6 +278,13 @@ class Follower:
             text = "the mirror of %r begins with the cache %s, whose age is %.0f s: %s"
             self.scope.log.write("warning", text, prefix, path, self.age_seconds, outage)
         return self.pairs is not None
+
+    async def _take_newer_cache(self, cache: Cache) -> None:
+        """Replace the inherited keys by those of the cache if other workers have written a later revision there."""
+        found = await cache.read()
+        if isinstance(found, State) and found.position.cluster == self._cluster and found.position.revision > self._revision:
+            # The serial number 0 means that the keys are not from a node.
+            self._take(_Reading(found.pairs, found.position.revision, self._cluster, found.confirmed_at, 0, self._revision))
 
     async def _read_or_find_cache(self, deadline: float) -> None:
         """Take the keys of a node. A mirror without keys begins with its cache if another process writes that meanwhile."""
@@ -439,7 +452,10 @@ class Follower:
                 await self.scope.pause(MIRROR_REFUSED_SECONDS)
 
     async def _watch_changes(self, read_at: float, failures_count: int) -> None:
-        """Apply changes until the watch ends. The keys were read at `read_at`, when the client had so many failed attempts."""
+        """Apply changes until the watch ends.
+
+        `read_at` is the time of the last reading, and `failures_count` is the client's number of failed attempts at that time.
+        """
 
         async def compare() -> None:
             has_failed = self.caller.failed_attempts_count != failures_count
@@ -491,7 +507,7 @@ class Follower:
                 revision, events = self._show(State(reading.pairs, position, reading.began_at), events, False)
             self.pairs, self._revision, self._cluster = reading.pairs, reading.revision, reading.cluster
             self._changes.add(revision, [] if is_first else events)
-            if self.cache is not None:
+            if self.cache is not None and self.has_read:
                 self.cache.note_present(position, reading.began_at)
         self.attempted.set()  # Before the report: a handler of the log that reads the mirror would wait for its own thread.
         if abandoned is not None:

@@ -19,7 +19,7 @@ from tests.support.requirements import needs_posix
 pytestmark = pytest.mark.usefixtures("may_block")
 
 UWSGI = """
-import _thread, ctypes, os, queue, sys, types
+import _thread, concurrent.futures, ctypes, errno, os, queue, socket, sys, types
 from hraft import BlockingClient, Unavailable
 from hraft.client.blocking_handles import mirrors
 
@@ -35,13 +35,14 @@ FORKED_WORKERS = """
 unread = client.mirror("web/")
 cached = client.mirror("web/", cache="web.cache")
 noticed = client.mirror("web/", on_change=changes.put)
-assert "1" == cached["size"].text == noticed["size"].text
+assert "1" == cached["size"].text
 cached.sync()
 assert not threads, "a thread in the master can make a worker hang"
 assert os.path.exists("web.cache")
 hooks = []
 uwsgi.post_fork_hook = lambda: hooks.append("of the application")
 client.put("web/size", "2")
+assert "1" == noticed["size"].text and not threads
 child = ctypes.PyDLL(None).fork()  # Without a master, the parent becomes a worker, too.
 uwsgi.worker_id = lambda: 1
 uwsgi.post_fork_hook()
@@ -65,9 +66,32 @@ except RuntimeError as error:
     assert "enable-threads" in str(error)
 else:
     sys.exit("on_change was accepted")
+
+def view():
+    with client.mirror("web/", on_change=changes.put):
+        client.put("web/size", "3")
+        return changes.get(timeout=60)
+
+assert concurrent.futures.ThreadPoolExecutor().submit(view).result()  # A request has no module on its stack.
+"""
+NEWER_CACHE = """
+mirrors._POLL_INTERVAL_SECONDS = 1000
+mirror = client.mirror("web/", cache="web.cache", on_change=changes.put)
+client.put("web/size", "2")
+client.mirror("web/", cache="web.cache").sync()  # As a running worker would.
+if child := ctypes.PyDLL(None).fork():
+    sys.exit(os.waitpid(child, 0)[1] != 0)
+
+def refuse(*_):
+    raise ConnectionRefusedError(errno.ECONNREFUSED, "refused")
+
+socket.socket.connect = socket.socket.connect_ex = refuse
+uwsgi.worker_id = lambda: 1
+uwsgi.post_fork_hook()
+assert "2" == mirror["size"].text == changes.get(timeout=60).events[0].record.text
 """
 WITHOUT_NODES = """
-mirrors._FIRST_SYNC_SECONDS = 0.01
+mirrors._POLL_TIMEOUT_SECONDS = 0.01
 client.mirror("web/", cache="web.cache").sync()
 with socket.socket() as unused:
     unused.bind(("127.0.0.1", 0))
@@ -137,7 +161,9 @@ def run_program(program, folder, *arguments):
 
 @needs_posix
 @pytest.mark.parametrize(
-    "program", [FORKED_WORKERS, WITHOUT_THREADS, f"import socket{WITHOUT_NODES}"], ids=["forks", "no threads", "no nodes"]
+    "program",
+    [FORKED_WORKERS, WITHOUT_THREADS, NEWER_CACHE, WITHOUT_NODES],
+    ids=["forks", "no threads", "newer cache", "no nodes"],
 )
 def test_a_mirror_under_uwsgi(node, tmp_path, program):
     ended = run_program(UWSGI + program, tmp_path, node.url)
