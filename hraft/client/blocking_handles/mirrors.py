@@ -63,6 +63,7 @@ class BlockingSlot(FollowerSlot[F], Inherited):
         self._follow_forks()
 
     def renew(self) -> F:
+        """Replace the follower by one that has not begun, and decide whether it can have a thread."""
         #: Whether the program has read the mirror, and until when reads wait for its first content.
         self._is_read = False
         self._first_reading_deadline: float | None = None
