@@ -94,8 +94,11 @@ def connect_and_hang_up(served: Served, data: bytes) -> None:
 @pytest.mark.parametrize("is_answered", [True, False], ids=["answered", "waiting"])
 @pytest.mark.parametrize("point", POINTS)
 def test_released_without_a_garbage_collection(served: Served, point: str, is_answered: bool) -> None:
-    if tls["is_used"] and (twisted.version.major, twisted.version.minor) < (26, 10):
-        pytest.skip("the TLS connections of this Twisted refer to themselves")
     served.node.at_once = served.node.is_fresh = is_answered
     connect_and_hang_up(served, POINTS[point])  # Objects that are created only once exist from now on.
-    assert set() == kept_by_cycles(lambda: connect_and_hang_up(served, POINTS[point]))
+    kept = kept_by_cycles(lambda: connect_and_hang_up(served, POINTS[point]))
+    if (twisted.version.major, twisted.version.minor) < (26, 10):
+        # Twisted's own TLS connections refer to themselves there, and a Failure that was raised can do so, too.
+        # These cycles must not keep the state of HTTP/2 or of a call.
+        kept = {name for name in kept if name.startswith(("h2.", "hpack.", "hraft.etcd.", "hraft.http.h2_state."))}
+    assert set() == kept
