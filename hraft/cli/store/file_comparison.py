@@ -20,7 +20,7 @@ from hraft.cli.store.instance_differences import Difference, differences
 from hraft.client.mirrors.settings.conversion import Conversion
 from hraft.client.mirrors.settings.documents import Document
 from hraft.client.mirrors.settings.models import MISSING, convert, fields_of, is_pydantic, is_same
-from hraft.client.mirrors.settings.paths import Path, field_at, folder_of, value_at
+from hraft.client.mirrors.settings.paths import Path, field_at, folder_of, path_of, value_at
 
 #: A difference counts only if so many further instances confirm it. A random default with few values can be equal by chance.
 _CONFIRMATIONS_COUNT = 8
@@ -145,7 +145,7 @@ def _instance(model: Any, document: object) -> object:
 def _has_flat_names(parsed: Mapping[str, object], document: Document) -> bool:
     """Return whether the file has a name such as `db/host` in a model, as an export does. The library would ignore that name."""
     for folder, model in document.models.items():
-        table = value_at(parsed, tuple(folder.split("/")[:-1]))
+        table = value_at(parsed, path_of(folder))
         declared = {name for field in fields_of(model) for name in field.names}
         if isinstance(table, dict) and any("/" in name and name not in declared for name in table):
             return True

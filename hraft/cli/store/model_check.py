@@ -25,7 +25,7 @@ from hraft.cli.store.model_variables import Variables, settings_in
 from hraft.cli.store.surviving_tables import with_surviving_tables
 from hraft.client.errors import InvalidSettings
 from hraft.client.mirrors.settings import SettingsReader
-from hraft.client.mirrors.settings.paths import Path
+from hraft.client.mirrors.settings.paths import Path, path_of
 from hraft.client.mirrors.settings.reader import USE_INIT_SETTINGS, Findings
 from hraft.client.mirrors.settings.reasons import attempt
 from hraft.client.mirrors.settings.sources import Role, ignores_arguments, library_version, only_sources
@@ -151,7 +151,7 @@ class ModelCheck:
             if self._parsed is not None:
                 best = with_surviving_tables(self._reader.model, self._parsed, result, self._prefix, self._findings)
                 result, document = best.values, best.findings.conversion.document
-                paths = (tuple(folder.split("/")[:-1]) for folder in document.ordered if folder)
+                paths = (path_of(folder) for folder in document.ordered if folder)
                 self.ordered_tables = {self._prefix + "/".join(path).encode(): path for path in paths}
                 if best.comparison is not None:
                     self._report_of_comparison = ComparisonReport(

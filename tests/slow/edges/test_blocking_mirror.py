@@ -13,7 +13,7 @@ import pytest
 
 from hraft import BlockingClient, Increment, InvalidSettings, Unavailable
 from hraft.client.drivers import blocking as blocking_driver
-from hraft.testing import NodeProcess
+from tests.slow.edges import real_node
 from tests.support.processes import wait_until
 
 pytestmark = pytest.mark.usefixtures("may_block")
@@ -25,20 +25,7 @@ class Settings:
     second: int = 0
 
 
-@pytest.fixture(scope="module")
-def node(tmp_path_factory):
-    node = NodeProcess(tmp_path_factory.mktemp("hraft") / "node")
-    try:
-        node.start()
-        yield node
-    finally:
-        node.kill()
-
-
-@pytest.fixture
-def client(node, may_block):
-    with BlockingClient(node.url) as client:
-        yield client
+node, client = real_node.node, real_node.client
 
 
 def test_an_async_view_is_the_first_reader(client):

@@ -26,6 +26,11 @@ def folder_of(path: Path) -> str:
     return "".join(f"{name}/" for name in path)
 
 
+def path_of(folder: str) -> Path:
+    """Return the names that lead to a folder. This is the inverse of `folder_of` for names without a slash."""
+    return tuple(folder.split("/")[:-1])
+
+
 def value_at(document: object, path: Path) -> object:
     """Return a part of a document, or MISSING."""
     for name in path:

@@ -30,7 +30,7 @@ from hraft.client.mirrors.settings.models import (
     item_annotation,
     pydantic_config,
 )
-from hraft.client.mirrors.settings.paths import Path, field_at, replaced, value_at
+from hraft.client.mirrors.settings.paths import Path, field_at, folder_of, replaced, value_at
 from hraft.client.mirrors.settings.reasons import IS_MISSING, KeyIndex, Mismatch
 from hraft.client.mirrors.settings.sources import ignores_arguments
 
@@ -213,7 +213,7 @@ def _suspects(mismatch: Mismatch, index: KeyIndex, changed: Collection[str] | No
     for length in range(len(path), 0, -1):
         if (name := "/".join(path[:length])) in index.values:
             return [name]
-    folder = "".join(f"{part}/" for part in path)
+    folder = folder_of(path)
     names = index.below(folder) if changed is None else changed
     below = [] if mismatch.reason == IS_MISSING else sorted(name for name in names if name.startswith(folder))
     return below or ["/".join(path)]

@@ -12,8 +12,7 @@ from queue import SimpleQueue
 
 import pytest
 
-from hraft import BlockingClient
-from hraft.testing import NodeProcess
+from tests.slow.edges import real_node
 from tests.support.requirements import needs_posix
 
 pytestmark = pytest.mark.usefixtures("may_block")
@@ -137,20 +136,7 @@ main()
 """
 
 
-@pytest.fixture(scope="module")
-def node(tmp_path_factory):
-    node = NodeProcess(tmp_path_factory.mktemp("hraft") / "node")
-    try:
-        node.start()
-        yield node
-    finally:
-        node.kill()
-
-
-@pytest.fixture
-def client(node, may_block):
-    with BlockingClient(node.url) as client:
-        yield client
+node, client = real_node.node, real_node.client
 
 
 def run_program(program, folder, *arguments):
