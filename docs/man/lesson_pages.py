@@ -13,7 +13,7 @@ from hraft.study import LESSONS, stories
 from hraft.study.page import page_of
 from hraft.study.recording import record
 from hraft.study.rules import RULES
-from hraft.study.stage import steps_in
+from hraft.study.steps import steps_in
 
 PLACEHOLDER = "<!-- The site links the pages of the lessons here. -->"
 RULE_OF_LESSON = {**{rule: rule for rule in RULES}, "figure-8": "own-term"}

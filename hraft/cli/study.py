@@ -17,11 +17,13 @@ from hraft.cli.printing import has_colours
 from hraft.errors import printable
 from hraft.kv.json_input import in_utf8
 from hraft.study import LESSONS, stories
-from hraft.study.notation import LEGEND, table_of
+from hraft.study.legend import Legend
+from hraft.study.notation import table_of
 from hraft.study.page import page_of
 from hraft.study.recording import Recording, record
 from hraft.study.rules import RULES
-from hraft.study.stage import Stage, WrongStep, steps_in
+from hraft.study.stage import Stage
+from hraft.study.steps import WrongStep, steps_in
 
 _FILE_BYTES = 1024 * 1024
 _COLOURS = ("magenta", "cyan", "green", "yellow", "blue", "red")
@@ -197,7 +199,7 @@ class _Screen:
 
 def _play(lines: Iterable[tuple[int, str]], without: str | None, is_terminal: bool, is_typed: bool = False) -> None:
     stage, screen, must_wait = Stage(without), _Screen(is_terminal and sys.stdout.isatty()), False
-    screen.say(*LEGEND.splitlines(), "")
+    stage.has_table, legend = True, Legend(stage.NOTES)
     if without:
         screen.say(f"Without the rule {without}, {RULES[without].absence}.", "")
     if is_typed:
@@ -218,7 +220,7 @@ def _play(lines: Iterable[tuple[int, str]], without: str | None, is_terminal: bo
             screen.say(f"> {line}" if is_step else line)
         try:
             if is_step:
-                _show(screen, stage, line)
+                _show(screen, stage, line, legend)
         except WrongStep as error:
             if not is_terminal:
                 raise click.UsageError(f"line {number}: {error}") from error
@@ -229,7 +231,7 @@ def _play(lines: Iterable[tuple[int, str]], without: str | None, is_terminal: bo
         screen.say(f"These steps did no harm without {without}. `hraft study {without} --without {without}` shows some that do.")
 
 
-def _show(screen: _Screen, stage: Stage, step: str) -> None:
+def _show(screen: _Screen, stage: Stage, step: str, legend: Legend) -> None:
     """Play a step, and print what has happened, the table, and last the harm."""
     told = stage.play(step)
     harm = [line for line in told if line.startswith("Harm: ")]
@@ -239,5 +241,7 @@ def _show(screen: _Screen, stage: Stage, step: str) -> None:
             screen.say(line if is_help else f"    {line}")
     if not (is_help or step.startswith("entries-per-message")):
         screen.table(stage)
+        if notes := legend.new_notes([f"> {step}", *told]):
+            screen.say(*(f"    ({note})" for note in notes), "")
     for line in harm:
         screen.say(line)

@@ -3,12 +3,15 @@
 clients    the writes that wait for an answer
 cluster    the nodes with their disks and messages, and the checks of Raft's guarantees
 harm       a cluster that lacks a rule, and what goes wrong in it
+legend     explanations of the notation, each at its first use
 notation   messages and logs as text
 page/      a recording as one HTML page
 recording  a play as frames, and the times of its messages
 rules      the five rules that a play can do without
-stage      the steps, such as `timeout n1`
+stage      the steps on the real core, such as `timeout n1`
+steps      the language of steps, which `hraft.lab` shares
 stories/   steps with comments. Indented lines are what happened, which the tests compare
+views      what the steps, the table and the page need from a cluster
 """
 
 from __future__ import annotations

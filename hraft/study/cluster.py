@@ -24,6 +24,7 @@ from hraft.raft.types import (
     Envelope,
     HardState,
     InstallSnapshot,
+    Message,
     ReadReady,
     Role,
     Save,
@@ -31,6 +32,8 @@ from hraft.raft.types import (
     Snapshot,
     require,
 )
+from hraft.study import notation
+from hraft.study.views import EntryView, NodeView, are_separated
 
 SETTINGS = Settings(election_timeout_ticks=10, heartbeat_interval_ticks=3)
 
@@ -195,7 +198,28 @@ class Cluster:
 
     def is_separated(self, envelope: Envelope) -> bool:
         """Return whether a partition lies between the sender and the receiver."""
-        return any((envelope.sender in group) != (envelope.to in group) for group in self.partitions)
+        return are_separated(self.partitions, envelope.sender, envelope.to)
+
+    def view(self, name: str) -> NodeView:
+        node, disk = self.servers[name].node, self.servers[name].disk
+        log = node.state.log if node else disk
+
+        def entry_at(index: int) -> EntryView:
+            entry = log.entry_at(index) if index > log.base.index else None
+            if entry is None:
+                return EntryView(0, "")
+            return EntryView(entry.term, notation.TEXTS.get(entry.kind) or entry.command.decode())
+
+        if node is None:
+            return NodeView(name, "down", disk.hard_state.term, disk.hard_state.voted_for, None, log.last_index, entry_at)
+        vote = node.state.hard_state.voted_for
+        return NodeView(name, node.role.value, node.current_term, vote, node.commit_index, log.last_index, entry_at)
+
+    def text_of(self, message: Message) -> str:
+        return notation.text_of(message)
+
+    def label_of(self, message: Message) -> str:
+        return notation.label_of(message)
 
     # --- events ----------------------------------------------------------------------------------
 

@@ -11,6 +11,7 @@ from hraft.raft.types import (
     Entry,
     EntryKind,
     InstallSnapshot,
+    InstallSnapshotResponse,
     Message,
     PreVote,
     PreVoteResponse,
@@ -18,18 +19,8 @@ from hraft.raft.types import (
     RequestVoteResponse,
     Save,
 )
-from hraft.study.cluster import Cluster, Server
+from hraft.study.views import NodeView, SteppedCluster
 
-LEGEND = (
-    "3.2:x is entry 3 of term 2, with the command x. Entry 1 lists the members.\n"
-    "Below a message that arrives, indented, is what its receiver does.\n"
-    "The table has each entry's term below its index, or s if it is in a snapshot.\n"
-    "commit: the last entry that this node knows to be committed.\n"
-    "inbox: the messages that wait for a node. A tick is the unit of time.\n"
-    "match: how far a follower's log equals the leader's. next: its next entry.\n"
-    "probe: the leader does not yet know where the two logs agree.\n"
-    "Rounds number the heartbeats. Sections are those of Ongaro's dissertation."
-)
 #: The table shows the last entries.
 _COLUMNS_COUNT = 20
 TEXTS = {EntryKind.NOOP: "noop"}
@@ -70,6 +61,21 @@ def text_of(message: Message) -> str:
     return f"{type(message).__name__} {' '.join(words)}"
 
 
+def label_of(message: Message) -> str:
+    """Return the few letters that fit on an arrow."""
+    if isinstance(message, AppendEntries):
+        if not message.entries:
+            return "heartbeat"
+        first, last = message.entries[0].index, message.entries[-1].index
+        return f"append {first}" if first == last else f"append {first}-{last}"
+    if isinstance(message, AppendEntriesResponse):
+        return "ok" if message.success else "refused"
+    if isinstance(message, PreVoteResponse | RequestVoteResponse):
+        return "yes" if message.vote_granted else "no"
+    labels = {PreVote: "pre-vote?", RequestVote: "vote?", InstallSnapshot: "snapshot", InstallSnapshotResponse: "ok"}
+    return labels.get(type(message), type(message).__name__)
+
+
 def text_of_save(save: Save) -> str:
     """What a save would put on disk."""
     words = [f"term {save.hard_state.term}"]
@@ -83,22 +89,21 @@ def text_of_save(save: Save) -> str:
     return " ".join(words)
 
 
-def table_of(cluster: Cluster, width: int = 1000, paint: Callable[[str, int], str] = lambda text, term: text) -> list[str]:
+def table_of(cluster: SteppedCluster, width: int = 1000, paint: Callable[[str, int], str] = lambda text, term: text) -> list[str]:
     """Return the state of all nodes, and the messages that wait for them. For a node that is down, it is that of its disk.
 
     The oldest entries are left out until the lines fit `width`. `paint` gets each cell that is a term, and may colour it.
     """
-    servers, waiting = cluster.servers.values(), Counter(envelope.to for envelope in cluster.wire)
-    last_index = max((server.node or server.disk).last_index for server in servers)
+    nodes = [cluster.view(name) for name in cluster.servers]
+    waiting = Counter(envelope.to for envelope in cluster.wire)
+    last_index = max(node.last_index for node in nodes)
     indexes = range(max(1, last_index - _COLUMNS_COUNT + 1), last_index + 1)
     headings = ["node", "role", "term", "vote", "commit", "inbox", "log"]
     rows = [[*headings, *map(str, indexes)]]
-    for server in servers:
-        node = server.node
-        state = (node.state if node else server.disk).hard_state
-        role, commit = (node.role.value, node.commit_index) if node else ("down", "-")
-        cells = server.name, role, state.term, state.voted_for or "-", commit, waiting[server.name], ""
-        rows.append([*map(str, cells), *(_term_at(server, index) for index in indexes)])
+    for node in nodes:
+        commit = "-" if node.commit_index is None else node.commit_index
+        cells = node.name, node.role, node.term, node.vote or "-", commit, waiting[node.name], ""
+        rows.append([*map(str, cells), *(_term_at(node, index) for index in indexes)])
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     log_column = len(headings)
     while len(widths) > log_column + 1 and sum(widths) + 2 * (len(widths) - 1) > width:
@@ -114,9 +119,7 @@ def table_of(cluster: Cluster, width: int = 1000, paint: Callable[[str, int], st
     return table + [f"partition: {' '.join(sorted(group))}" for group in cluster.partitions]
 
 
-def _term_at(server: Server, index: int) -> str:
-    log = server.node.state.log if server.node else server.disk
-    if index <= log.base.index:
-        return "s"
-    entry = log.entry_at(index) if index <= log.last_index else None
-    return "" if entry is None else str(entry.term)
+def _term_at(node: NodeView, index: int) -> str:
+    if index > node.last_index:
+        return ""
+    return str(node.entry_at(index).term or "s")

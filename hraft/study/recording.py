@@ -6,30 +6,19 @@ The time is logical, as in Lamport's diagrams: a message takes at least one unit
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise
-from typing import Literal
+from typing import Any, Literal
 
 import msgspec
 from msgspec.structs import replace
 
 from hraft.errors import printable
-from hraft.raft.types import (
-    AppendEntries,
-    AppendEntriesResponse,
-    Envelope,
-    InstallSnapshot,
-    InstallSnapshotResponse,
-    Message,
-    PreVote,
-    PreVoteResponse,
-    RequestVote,
-    RequestVoteResponse,
-)
-from hraft.study.cluster import Cluster, Server
-from hraft.study.notation import TEXTS, text_of
+from hraft.study.legend import TABLE_NOTES, Legend
 from hraft.study.rules import RULES
-from hraft.study.stage import Stage, WrongStep
+from hraft.study.stage import Stage
+from hraft.study.steps import StepRunner, WrongStep
+from hraft.study.views import NodeView, SteppedCluster, are_separated
 
 #: A frame has the last entries of the logs.
 _COLUMNS_COUNT = 11
@@ -115,6 +104,8 @@ class Frame(msgspec.Struct, frozen=True):
     start: float
     end: float
     told: list[str]
+    #: Explanations of the notation that this frame is the first to use.
+    notes: list[str]
     answers: list[str]
     new_answers_count: int
     waiting: list[str]
@@ -129,17 +120,28 @@ class Recording(msgspec.Struct):
     title: str
     without: str | None
     absence: str
+    #: The name of the student's file, or "" if the nodes run hraft's own Raft.
+    student_file: str = ""
     sentences: list[str] = []
     scenes: list[Scene] = []
     frames: list[Frame] = []
 
 
 def record(title: str, lines: Iterable[tuple[int, str]], without: str | None = None, is_typed: bool = False) -> Recording:
-    """Play numbered steps and comments on a new stage, until they do harm. Raises WrongStep.
+    """Record steps on the real Raft core, optionally without one of its rules. See `record_into`."""
+    recording = Recording(printable(title), without, RULES[without].absence if without else "")
+    record_into(recording, lines, lambda: Stage(without), is_typed)
+    return recording
+
+
+def record_into(
+    recording: Recording, lines: Iterable[tuple[int, str]], new_runner: Callable[[], StepRunner[Any]], is_typed: bool = False
+) -> StepRunner[Any]:
+    """Record numbered steps and comments until a step does harm, and return the runner in its final state. Raises WrongStep.
 
     Typed steps go on after the harm, and a wrong one is left out.
     """
-    recorder = _Recorder(Recording(printable(title), without, RULES[without].absence if without else ""))
+    recorder = _Recorder(recording, new_runner)
     for number, line in lines:
         if line.lower() == "quit" or (recorder.stage.harm and not is_typed):
             break
@@ -152,15 +154,17 @@ def record(title: str, lines: Iterable[tuple[int, str]], without: str | None = N
             if not is_typed:
                 raise WrongStep(f"line {number}: {error}") from error
     recorder.show_comment()
-    return recorder.recording
+    return recorder.stage
 
 
 class _Recorder:
     """Turns steps and comments into frames."""
 
-    def __init__(self, recording: Recording) -> None:
-        self.recording = recording
-        self.stage = Stage(recording.without)
+    def __init__(self, recording: Recording, new_runner: Callable[[], StepRunner[Any]]) -> None:
+        self.recording, self._new_runner = recording, new_runner
+        self._start_runner()
+        # The page draws the nodes instead of showing their table.
+        self._legend = Legend([note for note in self.stage.NOTES if note not in TABLE_NOTES])
         self._timeline = _Timeline(self.stage.cluster)
         #: The comment that no frame shows yet.
         self._comment = ""
@@ -190,6 +194,10 @@ class _Recorder:
                 self._begin_scene()
         self._add_frame(line, told)
 
+    def _start_runner(self) -> None:
+        self.stage = self._new_runner()
+        self.stage.has_table = True
+
     def _is_title(self) -> bool:
         return len(self.recording.frames) == 1 and not self.recording.sentences[0]
 
@@ -200,7 +208,7 @@ class _Recorder:
         if played and played[-1].startswith("voters "):
             self._timeline = _Timeline(self.stage.cluster)
         else:
-            self.stage = Stage(recording.without)
+            self._start_runner()
             self._timeline = _Timeline(self.stage.cluster)
             for line in played:
                 self._timeline.play(self.stage, line, 0)
@@ -212,7 +220,9 @@ class _Recorder:
             # A play that begins by choosing its voters never shows the default ones.
             start = self._frame()
             for number, frame in enumerate(recording.frames):
-                recording.frames[number] = replace(start, sentence=frame.sentence, step=frame.step, told=frame.told)
+                recording.frames[number] = replace(
+                    start, sentence=frame.sentence, step=frame.step, told=frame.told, notes=frame.notes
+                )
 
     def _add_frame(self, step: str = "", told: Sequence[str] = ()) -> None:
         if self._comment:
@@ -222,11 +232,11 @@ class _Recorder:
 
     def _frame(self, step: str = "", told: Sequence[str] = ()) -> Frame:
         stage, timeline = self.stage, self._timeline
-        servers = stage.cluster.servers.values()
-        last_index = max((server.node or server.disk).last_index for server in servers)
+        nodes = [stage.cluster.view(name) for name in stage.cluster.servers]
+        last_index = max(node.last_index for node in nodes)
         first_index = max(1, last_index - _COLUMNS_COUNT + 1)
         timeline.scene.columns_count = max(timeline.scene.columns_count, last_index - first_index + 1)
-        waiting = [f"The client of {name} waits for {word}." for (name, _), word in stage.clients.waiting.items()]
+        waiting = [f"The client of {name} waits for {word}." for name, word in stage.waiting_clients()]
         return Frame(
             scene=len(self.recording.scenes) - 1,
             sentence=len(self.recording.sentences) - 1,
@@ -234,19 +244,20 @@ class _Recorder:
             start=timeline.start,
             end=timeline.end,
             told=[printable(line) for line in told if not (_ANSWER.match(line) or line.startswith("Harm: "))],
+            notes=self._legend.new_notes([f"> {step}" if step else "", *told]),
             answers=timeline.answers[-_CLIENTS_COUNT:],
             new_answers_count=sum(1 for line in told if _ANSWER.match(line)),
             waiting=[printable(line) for line in waiting[-_CLIENTS_COUNT:]],
             harm=printable(stage.harm or ""),
             first_index=first_index,
-            nodes=[_state_of(server, first_index, timeline.commit_indexes.get(server.name, 0)) for server in servers],
+            nodes=[_state_of(node, first_index, timeline.commit_indexes.get(node.name, 0)) for node in nodes],
         )
 
 
 class _Timeline:
     """Observes the events of one cluster, by wrapping the methods through which all of them pass."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: SteppedCluster) -> None:
         self.cluster, self.scene = cluster, Scene()
         self.start = self.end = 0.0
         self.answers: list[str] = []
@@ -256,13 +267,13 @@ class _Timeline:
         self._times: dict[str, float] = {}
         self._roles: dict[str, tuple[str, int]] = {}
         #: By the identity of the envelope, because equal messages can wait together.
-        self._waiting: dict[int, tuple[Envelope, Arrow]] = {}
+        self._waiting: dict[int, tuple[Any, Arrow]] = {}
         for name in cluster.servers:
             self._observe(name)
         self.end = 1.0
         deliver, settle, crash = cluster.deliver, cluster.settle, cluster.crash
 
-        def observed_deliver(envelope: Envelope) -> None:
+        def observed_deliver(envelope: Any) -> None:
             self._arrive(envelope)
             deliver(envelope)
 
@@ -281,7 +292,7 @@ class _Timeline:
     def is_unused(self) -> bool:
         return not self.scene.messages and len(self.scene.changes) == len(self.cluster.servers)
 
-    def play(self, stage: Stage, line: str, frame: int) -> list[str]:
+    def play(self, stage: StepRunner[Any], line: str, frame: int) -> list[str]:
         """Play a step for the frame with this number, and return what has happened."""
         start, messages_count, partitions = self.start, len(self.scene.messages), list(self.cluster.partitions)
         self._frame, self.start = frame, self.end
@@ -296,7 +307,7 @@ class _Timeline:
         self._note_losses(partitions)
         self.forget_invisible_messages(messages_count)
         for above, below in pairwise(self.cluster.servers):
-            if _are_separated(self.cluster.partitions, above, below):
+            if are_separated(self.cluster.partitions, above, below):
                 self.scene.barriers.append(Barrier(above, self.start, self.end, frame))
         self.answers += [printable(each.strip()) for each in told if _ANSWER.match(each)]
         return told
@@ -313,14 +324,14 @@ class _Timeline:
             arrow.fate, arrow.end_frame = "lost", self._frame
             arrow.end_time = max(arrow.sent_time + 1, self.start + _EVENT_TIME)
             self.end = max(self.end, arrow.end_time + _EVENT_TIME)
-            if _are_separated(partitions, arrow.sender, arrow.to):
+            if are_separated(partitions, arrow.sender, arrow.to):
                 arrow.barrier = _first_barrier(partitions, list(self.cluster.servers), arrow)
 
     def _time_of(self, name: str) -> float:
         return max(self._times.get(name, 0), self.start + _EVENT_TIME)
 
-    def _arrive(self, envelope: Envelope) -> None:
-        if self.cluster.servers[envelope.to].node is None:
+    def _arrive(self, envelope: Any) -> None:
+        if self.cluster.view(envelope.to).role == "down":
             return
         _, arrow = self._waiting.pop(id(envelope))
         arrow.fate, arrow.end_frame = "delivered", self._frame
@@ -328,64 +339,32 @@ class _Timeline:
 
     def _observe(self, name: str) -> None:
         """Note the role of a node, and what it has sent since its previous event."""
-        server = self.cluster.servers[name]
-        role, time = _role_of(server), self._time_of(name)
-        if server.node is not None:
-            self.commit_indexes[name] = server.node.commit_index
+        node = self.cluster.view(name)
+        role, time = (node.role, node.term), self._time_of(name)
+        if node.commit_index is not None:
+            self.commit_indexes[name] = node.commit_index
         if role != self._roles.get(name):
             self._roles[name], self._times[name] = role, time
             self.scene.changes.append(Change(name, *role, time, self._frame))
         for envelope in self.cluster.wire:
             if envelope.sender == name and id(envelope) not in self._waiting:
-                text = printable(text_of(envelope.message))
-                arrow = Arrow(name, envelope.to, _label_of(envelope.message), text, time, self._frame)
+                text = printable(self.cluster.text_of(envelope.message))
+                arrow = Arrow(name, envelope.to, self.cluster.label_of(envelope.message), text, time, self._frame)
                 self._waiting[id(envelope)], self._times[name] = (envelope, arrow), time
                 self.scene.messages.append(arrow)
-
-
-def _are_separated(partitions: list[frozenset[str]], one: str, other: str) -> bool:
-    return any((one in group) != (other in group) for group in partitions)
 
 
 def _first_barrier(partitions: list[frozenset[str]], names: list[str], arrow: Arrow) -> str:
     """Return the node above the first partition that an arrow meets."""
     first, last = names.index(arrow.sender), names.index(arrow.to)
     neighbours = pairwise(names[min(first, last) : max(first, last) + 1])
-    barriers = [above for above, below in neighbours if _are_separated(partitions, above, below)]
+    barriers = [above for above, below in neighbours if are_separated(partitions, above, below)]
     return barriers[0] if first < last else barriers[-1]
 
 
-def _role_of(server: Server) -> tuple[str, int]:
-    if server.node is None:
-        return "down", server.disk.hard_state.term
-    return server.node.role.value, server.node.current_term
-
-
-def _state_of(server: Server, first_index: int, commit_index: int) -> NodeState:
-    node = server.node
-    log = node.state.log if node else server.disk
+def _state_of(node: NodeView, first_index: int, commit_index: int) -> NodeState:
     cells = []
-    for index in range(first_index, log.last_index + 1):
-        entry = log.entry_at(index) if index > log.base.index else None
-        if entry is None:
-            cells.append(Cell(index, 0, "", is_committed=True))
-        else:
-            word = TEXTS.get(entry.kind) or printable(entry.command.decode())
-            cells.append(Cell(index, entry.term, word, is_committed=index <= commit_index))
-    vote = (node.state if node else server.disk).hard_state.voted_for
-    return NodeState(server.name, *_role_of(server), vote, cells)
-
-
-def _label_of(message: Message) -> str:
-    """Return the few letters that fit on an arrow."""
-    if isinstance(message, AppendEntries):
-        if not message.entries:
-            return "heartbeat"
-        first, last = message.entries[0].index, message.entries[-1].index
-        return f"append {first}" if first == last else f"append {first}-{last}"
-    if isinstance(message, AppendEntriesResponse):
-        return "ok" if message.success else "refused"
-    if isinstance(message, PreVoteResponse | RequestVoteResponse):
-        return "yes" if message.vote_granted else "no"
-    labels = {PreVote: "pre-vote?", RequestVote: "vote?", InstallSnapshot: "snapshot", InstallSnapshotResponse: "ok"}
-    return labels.get(type(message), type(message).__name__)
+    for index in range(first_index, node.last_index + 1):
+        term, word = node.entry_at(index)
+        cells.append(Cell(index, term, printable(word), is_committed=index <= commit_index or term == 0))
+    return NodeState(node.name, node.role, node.term, node.vote, cells)

@@ -7,7 +7,7 @@ import pytest
 
 from hraft.study import LESSONS
 from hraft.study.rules import RULES
-from hraft.study.stage import STEPS
+from hraft.study.steps import STEPS
 from tests.cli.study_cases import screens, study
 from tests.support.paths import ROOT
 
@@ -42,15 +42,14 @@ def test_a_wrong_step_has_its_line(step):
 def test_a_voter_that_counts_on_a_crashed_leader_names_the_way_on():
     steps = "timeout n1\nsettle\ncrash n1\ntimeout n2\nsettle\n"
     [way_on] = re.findall(r"`(tick .*)`", study("-", typed=steps))
-    assert "n2 leader" in study("-", typed=f"{steps}{way_on}\ntimeout n2\nsettle\n")
+    assert "n2 leader" in study("-", typed=f"{steps}{way_on}\ntimeout n2\nsettle\nlog\n")
 
 
 def test_empty_starts_a_node_that_was_added():
-    assert "n4 follower of n1" in study("-", typed="timeout n1\nsettle\nadd n1 n4\nempty n4\npass-time 20\n")
+    assert "n4 follower of n1" in study("-", typed="timeout n1\nsettle\nadd n1 n4\nempty n4\npass-time 20\nlog\n")
 
 
-def test_a_step_that_leaves_the_table_unchanged_says_what_it_did():
-    assert "n1 follower term " in study("-", typed="restart n1\n")
+def test_a_member_cannot_be_added_twice():
     assert "line 3: n3 is a member already" in study("-", typed="timeout n1\nsettle\nadd n1 n3\n", code=2)
 
 
@@ -63,7 +62,7 @@ def test_quit_ignores_case_like_the_steps():
 
 
 def test_a_restart_ends_the_stall_of_a_disk():
-    assert "n1 leader" in study("-", typed="stall n1\nrestart n1\ntimeout n1\nsettle\n")
+    assert "n1 leader" in study("-", typed="stall n1\nrestart n1\ntimeout n1\nsettle\nlog\n")
 
 
 def test_the_beginning_the_help_and_a_long_log_fit_80_by_24(monkeypatch, capsys):

@@ -7,7 +7,8 @@ import pytest
 from hraft.study import LESSONS, stories
 from hraft.study.notation import table_of
 from hraft.study.rules import RULES
-from hraft.study.stage import Stage, WrongStep, steps_in
+from hraft.study.stage import Stage
+from hraft.study.steps import WrongStep, steps_in
 from tests.support.study_steps import play
 
 LOST_WRITE = "n1 told its client that x was written, and n3 has replaced that entry with 3.3:noop (State Machine Safety)"

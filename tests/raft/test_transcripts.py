@@ -8,7 +8,8 @@ import os
 import pytest
 
 from hraft.study import stories
-from hraft.study.stage import Stage, steps_in
+from hraft.study.stage import Stage
+from hraft.study.steps import steps_in
 from tests.support.paths import ROOT
 
 

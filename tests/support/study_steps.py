@@ -2,7 +2,8 @@
 
 from random import Random
 
-from hraft.study.stage import Stage, WrongStep, steps_in
+from hraft.study.stage import Stage
+from hraft.study.steps import WrongStep, steps_in
 
 NODES = ["n1", "n2", "n3"]
 

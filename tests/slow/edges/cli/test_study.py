@@ -12,7 +12,8 @@ import pytest
 from hraft.study import stories
 from hraft.study.notation import table_of
 from hraft.study.rules import RULES
-from hraft.study.stage import STEPS, Stage, WrongStep, steps_in
+from hraft.study.stage import Stage
+from hraft.study.steps import STEPS, WrongStep, steps_in
 from tests.cli.study_cases import screens, study
 from tests.support.requirements import needs_posix
 
