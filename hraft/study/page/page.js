@@ -6,6 +6,10 @@ const play = JSON.parse(byId("play").textContent);
 
 // Lengths are pixels on a screen of 1280 by 720.
 const WIDTH = 1240, HEADING_HEIGHT = 26, CELL_WIDTH = 46, STATE_WIDTH = 190, LETTER_WIDTH = 9.5;
+// A small screen gets a narrower drawing instead of a smaller scale. At this scale, the smallest labels have 11 pixels.
+const SMALLEST_SCALE = 0.8;
+// If the logs leave less than this width for the diagram, they go below it.
+const NARROWEST_DIAGRAM = 300;
 // The width of one unit of time, in which a message can arrive.
 const WIDEST_UNIT = 150, USUAL_UNIT = 84, NARROWEST_UNIT = 44;
 // Each term has a colour and a pattern, which repeat after eight terms.
@@ -30,8 +34,17 @@ function add(parent, tag, attributes, words = "") {
   return element;
 }
 
+// Adds text to an HTML element, and shows the parts between backticks as code.
+function addText(parent, words) {
+  words.split(/`([^`]+)`/).forEach((part, number) => {
+    if (number % 2) add(parent, "code", {}, part);
+    else parent.append(part);
+  });
+}
+
+const addLine = (parent, words, style = "") => addText(add(parent, "p", { class: style }), words);
 const write = (parent, x, y, words, style = "") => add(parent, "text", { x, y, class: style }, words);
-const fillOf = (term) => `url(#term-${(term + TERMS.length - 1) % TERMS.length})`;
+const fillOf = (term) => (term ? `url(#term-${(term - 1) % TERMS.length})` : "#fff");
 const shortened = (words, length) => ([...words].length > length ? [...words].slice(0, length - 1).join("") + "…" : words);
 
 function drawArrow(parent, [x1, y1], [x2, y2], fate, isPast = false) {
@@ -57,28 +70,47 @@ function drawZigzag(parent, left, right, y) {
 function drawLegend() {
   const legend = byId("legend");
   TERMS.forEach(([colour, d], number) => {
-    const pattern = add(legend, "pattern", { id: `term-${number}`, width: 10, height: 10, patternUnits: "userSpaceOnUse" });
+    const pattern = add(byId("patterns"), "pattern", { id: `term-${number}`, width: 10, height: 10, patternUnits: "userSpaceOnUse" });
     add(pattern, "rect", { width: 10, height: 10, fill: colour });
     if (d) add(pattern, "path", { d, stroke: "#000", "stroke-opacity": 0.22, "stroke-width": 1.5 });
   });
-  ["delivered", "waiting", "lost"].forEach((fate, number) => {
-    drawArrow(legend, [number * 145, 13], [number * 145 + 40, 13], fate);
-    write(legend, number * 145 + 52, 13, fate, "small");
-  });
-  drawZigzag(legend, 400, 442, 13);
-  write(legend, 450, 13, "partition", "small");
-  write(legend, 550, 13, "Numbers in bars and logs are terms.", "small");
-  for (const [x, style, words] of [[880, "entry committed", "known as committed"], [1110, "entry", "not known"]]) {
-    add(legend, "rect", { x, y: 3, width: 26, height: 20, class: style, fill: fillOf(1) });
-    write(legend, x + 34, 13, words, "small");
+  // Adds an item to the legend, and returns the empty drawing for its symbol.
+  const addItem = (width, words) => {
+    const symbol = document.createElementNS(byId("picture").namespaceURI, "svg");
+    symbol.setAttribute("viewBox", `0 0 ${width} 26`);
+    add(legend, "span", {}).append(symbol, words);
+    return symbol;
+  };
+  for (const fate of ["delivered", "waiting", "lost"]) drawArrow(addItem(50, fate), [0, 13], [40, 13], fate);
+  drawZigzag(addItem(44, "partition"), 0, 42, 13);
+  add(legend, "span", {}, "Numbers in bars and logs are terms.");
+  for (const [style, words] of [["entry committed", "known as committed"], ["entry", "not known"]]) {
+    add(addItem(30, words), "rect", { x: 2, y: 3, width: 26, height: 20, class: style, fill: fillOf(1) });
   }
 }
 
-// Returns where things are. The diagram scrolls, so that it always ends with the present step.
-function layoutOf(frame, scene, height) {
-  const left = 16 + 14 * Math.max(...frame.nodes.map((node) => node.name.length));
-  const logsLeft = WIDTH - 4 - CELL_WIDTH * Math.max(4, scene.columns_count);
-  const right = logsLeft - STATE_WIDTH - 14;
+// Returns the layout of the table, which has a row with the state and the log of each node.
+// The table is beside the diagram if there is room. Otherwise it is below the diagram, and repeats the node names.
+function tableOf(frame, scene, width) {
+  const namesWidth = 16 + 14 * Math.max(...frame.nodes.map((node) => node.name.length));
+  const columnsCount = Math.max(4, scene.columns_count);
+  const logsLeft = width - 4 - CELL_WIDTH * columnsCount;
+  const table = { namesWidth, logsLeft, stateLeft: logsLeft - STATE_WIDTH, cellWidth: CELL_WIDTH, captionHeight: 0 };
+  if (table.stateLeft - namesWidth >= NARROWEST_DIAGRAM) return { ...table, isBelow: false, height: 0 };
+  table.stateLeft = namesWidth;
+  table.logsLeft = namesWidth + STATE_WIDTH - 10;
+  if (table.logsLeft + CELL_WIDTH * columnsCount > width) {
+    // Long logs need the whole width, so the name and the state become a caption above each log.
+    table.captionHeight = 26;
+    table.logsLeft = 50;
+    table.cellWidth = Math.min(CELL_WIDTH, (width - table.logsLeft) / columnsCount);
+  }
+  const rowHeight = 48 + table.captionHeight;
+  return { ...table, isBelow: true, rowHeight, height: HEADING_HEIGHT + rowHeight * frame.nodes.length };
+}
+
+// Returns the layout of the diagram. The diagram scrolls, so that it always ends with the present step.
+function layoutOf(frame, left, right, height) {
   const unitForPlay = Math.min(WIDEST_UNIT, (right - left) / (frame.end + 0.9));
   const unitForStep = Math.min(USUAL_UNIT, (right - left) / (frame.end - frame.start + 2));
   const unit = Math.max(NARROWEST_UNIT, unitForPlay, unitForStep);
@@ -86,7 +118,7 @@ function layoutOf(frame, scene, height) {
   const rowHeight = (height - HEADING_HEIGHT) / frame.nodes.length;
   const rows = new Map(frame.nodes.map((node, row) => [node.name, HEADING_HEIGHT + (row + 0.5) * rowHeight]));
   return {
-    left, right, logsLeft, earliest, rowHeight, height,
+    left, right, earliest, rowHeight, height,
     barHeight: Math.min(26, rowHeight * 0.55),
     x: (time) => left + (time - earliest) * unit,
     y: (name) => rows.get(name),
@@ -162,47 +194,65 @@ function drawLabels(diagram, labels, layout) {
   }
 }
 
-function drawNodes(picture, frame, layout) {
-  const stateLeft = layout.right + 14, isRoomy = layout.rowHeight >= 44;
-  const cellHeight = Math.min(46, layout.rowHeight - 7);
-  const cellLeft = (index) => layout.logsLeft + (index - frame.first_index) * CELL_WIDTH;
-  write(picture, layout.left, 11, "time →", "small");
-  write(picture, layout.logsLeft - 88, 11, "log index", "small");
+function drawEntry(row, { index, term, word, is_committed }, box, isRoomy) {
+  const cell = add(row, "g", { class: "cell" }), x = box.x + box.width / 2, y = box.y + box.height / 2;
+  add(cell, "rect", { ...box, class: is_committed ? "entry committed" : "entry", fill: fillOf(term) });
+  add(cell, "title", {}, term ? `entry ${index} of term ${term}: ${word}` : `entry ${index} is in a snapshot`);
+  write(cell, x, isRoomy ? y - 9 : y, term || "s", "strong middle halo");
+  if (!isRoomy || !word) return;
+  const text = write(cell, x, y + 9, shortened(word, 4), "small middle halo"), room = box.width - 6;
+  if (text.getComputedTextLength() > room) text.classList.add("tiny");
+  if (text.getComputedTextLength() > room) {
+    text.setAttribute("textLength", room);
+    text.setAttribute("lengthAdjust", "spacingAndGlyphs");
+  }
+}
+
+function drawTable(picture, frame, table, layout) {
+  const { stateLeft, logsLeft, cellWidth, captionHeight } = table;
+  const top = table.isBelow ? layout.height : 0;
+  const rowHeight = table.isBelow ? table.rowHeight : layout.rowHeight;
+  const isRoomy = rowHeight >= 44, cellHeight = Math.min(46, rowHeight - captionHeight - 7);
+  const cellLeft = (index) => logsLeft + (index - frame.first_index) * cellWidth;
+  if (captionHeight) write(picture, 0, top + 13, "index", "small");
+  else write(picture, logsLeft - 88, top + 13, "log index", "small");
   const lastIndex = Math.max(...frame.nodes.map((node) => node.log.at(-1)?.index ?? 0));
   for (let index = frame.first_index; index <= lastIndex; index++) {
-    write(picture, cellLeft(index) + CELL_WIDTH / 2 - 2, 11, index, "small middle");
+    write(picture, cellLeft(index) + cellWidth / 2 - 2, top + 13, index, "small middle");
   }
-  for (const node of frame.nodes) {
-    const y = layout.y(node.name), row = add(picture, "g", { class: "node" });
+  frame.nodes.forEach((node, number) => {
+    const row = add(picture, "g", { class: "node" }), rowTop = top + HEADING_HEIGHT + number * rowHeight;
+    const y = rowTop + (captionHeight + rowHeight) / 2;
     const role = node.role === "down" ? "crashed" : node.role;
     const vote = node.vote ? `, vote ${shortened(node.vote, 6)}` : "";
-    write(row, 0, y, node.name, "large strong");
-    if (isRoomy) {
+    const lineStyle = node.role === "leader" ? "small strong" : "small";
+    if (table.isBelow) write(row, 0, captionHeight ? rowTop + 14 : y, node.name, "large strong");
+    if (captionHeight) {
+      write(row, stateLeft, rowTop + 14, `${role}, term ${node.term}${vote}`, lineStyle);
+    } else if (isRoomy) {
       write(row, stateLeft, y - 11, role, node.role === "leader" ? "large strong" : "");
       write(row, stateLeft, y + 11, `term ${node.term}${vote}`);
     } else {
-      write(row, stateLeft, y, `${role}, term ${node.term}`, node.role === "leader" ? "small strong" : "small");
+      write(row, stateLeft, y, `${role}, term ${node.term}`, lineStyle);
     }
-    for (const { index, term, word, is_committed } of node.log) {
-      const cell = add(row, "g", { class: "cell" }), x = cellLeft(index), middle = x + CELL_WIDTH / 2 - 2;
-      const box = { x, y: y - cellHeight / 2, width: CELL_WIDTH - 5, height: cellHeight };
-      add(cell, "rect", { ...box, class: is_committed ? "entry committed" : "entry", fill: term ? fillOf(term) : "#fff" });
-      add(cell, "title", {}, term ? `entry ${index} of term ${term}: ${word}` : `entry ${index} is in a snapshot`);
-      write(cell, middle, isRoomy ? y - 9 : y, term || "s", "strong middle halo");
-      if (isRoomy && word) {
-        const text = write(cell, middle, y + 9, shortened(word, 4), "small middle halo");
-        if (text.getComputedTextLength() > box.width - 6) text.style.fontSize = "12px";
-      }
+    if (!node.log.length && frame.first_index === 1) write(row, logsLeft, y, "empty", "small faint");
+    for (const entry of node.log) {
+      drawEntry(row, entry, { x: cellLeft(entry.index), y: y - cellHeight / 2, width: cellWidth - 5, height: cellHeight }, isRoomy);
     }
-  }
+  });
 }
 
 function drawPicture(frame) {
   const picture = byId("picture"), scene = play.scenes[frame.scene];
-  const box = picture.getBoundingClientRect();
-  const height = Math.max(HEADING_HEIGHT + 30 * frame.nodes.length, (WIDTH * box.height) / (box.width || 1));
-  const layout = layoutOf(frame, scene, height);
-  picture.setAttribute("viewBox", `0 0 ${WIDTH} ${height}`);
+  const screenWidth = picture.getBoundingClientRect().width || WIDTH;
+  const scale = Math.max(SMALLEST_SCALE, screenWidth / WIDTH), width = screenWidth / scale;
+  const table = tableOf(frame, scene, width);
+  // Rows of 48 pixels have room for the labels of messages. More than five nodes get lower rows, to fit on the screen.
+  const rowsHeight = Math.max(48 * Math.min(5, frame.nodes.length), 30 * frame.nodes.length);
+  picture.style.minHeight = `${(HEADING_HEIGHT + rowsHeight + table.height) * scale}px`;
+  const wholeHeight = picture.getBoundingClientRect().height / scale, height = wholeHeight - table.height;
+  const layout = layoutOf(frame, table.namesWidth, table.isBelow ? width : table.stateLeft - 14, height);
+  picture.setAttribute("viewBox", `0 0 ${width} ${wholeHeight}`);
   picture.replaceChildren();
   const area = { x: layout.left, y: 0, width: layout.right - layout.left, height };
   add(add(picture, "clipPath", { id: "area" }), "rect", area);
@@ -215,27 +265,29 @@ function drawPicture(frame) {
   const [bars, arrows, captions] = [1, 2, 3].map(() => add(diagram, "g", {}));
   drawLanes(bars, captions, frame, scene, layout);
   drawMessages(arrows, scene, layout);
-  drawNodes(picture, frame, layout);
+  write(picture, layout.left, 13, "time →", "small");
+  for (const { name } of frame.nodes) write(picture, 0, layout.y(name), name, "large strong");
+  drawTable(picture, frame, table, layout);
 }
 
 function drawWords(frame) {
   const sentence = byId("sentence"), told = byId("told"), clients = byId("clients");
-  sentence.textContent = play.sentences[frame.sentence];
+  for (const id of ["sentence", "harm", "notes", "told", "clients"]) byId(id).replaceChildren();
+  addText(sentence, play.sentences[frame.sentence]);
   sentence.className = "";
   if (sentence.scrollHeight > sentence.clientHeight + 2) sentence.className = "long";
   byId("harm").hidden = !frame.harm;
-  byId("harm").textContent = frame.harm && `Harm: ${frame.harm}`;
+  if (frame.harm) addText(byId("harm"), `Harm: ${frame.harm}`);
+  for (const note of frame.notes) addLine(byId("notes"), note);
   byId("step").textContent = frame.step && `> ${frame.step}`;
-  told.replaceChildren();
   if (position === 0 && play.without) add(told, "p", { class: "new" }, `Without the rule ${play.without}, ${play.absence}.`);
-  if (position === 0) add(told, "p", {}, "The arrow keys go forward and back. The shaded strip is the present step.");
+  if (position === 0) add(told, "p", {}, "The buttons and the arrow keys go forward and back. The shaded strip is the present step.");
   // Only a few lines are in view, so warnings come first.
   const isWarning = (line) => line.startsWith("Warning: ");
-  for (const line of frame.told.filter(isWarning)) add(told, "p", { class: "new" }, line);
-  for (const line of frame.told) if (!isWarning(line)) add(told, "p", {}, line);
+  for (const line of frame.told.filter(isWarning)) addLine(told, line, "new");
+  for (const line of frame.told) if (!isWarning(line)) addLine(told, line);
   told.scrollTop = 0;
   byId("step").className = told.scrollHeight > told.clientHeight + 4 ? "more" : "";
-  clients.replaceChildren();
   const firstNew = frame.answers.length - frame.new_answers_count;
   frame.answers.forEach((line, number) => add(clients, "p", { class: number >= firstNew ? "new" : "" }, line));
   for (const line of frame.waiting) add(clients, "p", {}, line);
@@ -257,13 +309,17 @@ function show(wanted) {
 document.title = `${play.title}: hraft study`;
 byId("title").textContent = play.title;
 byId("rule").textContent = play.without ? `without the rule ${play.without}` : "with all rules";
+if (play.student_file) byId("rule").textContent = `with ${play.student_file}`;
 byId("rule").className = play.without ? "removed" : "";
+for (const note of play.frames.flatMap((frame) => frame.notes)) addLine(byId("all-notes"), note);
+byId("notation").hidden = !byId("all-notes").childElementCount;
 byId("slider").max = play.frames.length - 1;
 byId("slider").addEventListener("input", (event) => show(Number(event.target.value)));
 byId("back").addEventListener("click", () => show(position - 1));
 byId("forward").addEventListener("click", () => show(position + 1));
 addEventListener("resize", () => show(position));
 addEventListener("keydown", (event) => {
+  if (event.key === "Escape") byId("notation").open = false;
   // Remote controls for presentations send PageUp and PageDown.
   const moves = { ArrowLeft: -1, PageUp: -1, ArrowRight: 1, PageDown: 1, Home: -Infinity, End: Infinity };
   if (!(event.key in moves) || event.altKey || event.ctrlKey || event.metaKey) return;
