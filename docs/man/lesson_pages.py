@@ -19,17 +19,34 @@ PLACEHOLDER = "<!-- The site links the pages of the lessons here. -->"
 RULE_OF_LESSON = {**{rule: rule for rule in RULES}, "figure-8": "own-term"}
 
 
-def _path_of(lesson: str, without: str | None = None) -> str:
+def _file_name_of(lesson: str, without: str | None = None) -> str:
     if without:
-        return f"lessons/{lesson}-without-{without}.html"
-    return f"lessons/{lesson}.html"
+        return f"{lesson}-without-{without}.html"
+    return f"{lesson}.html"
+
+
+def _path_of(lesson: str, without: str | None = None) -> str:
+    return f"lessons/{_file_name_of(lesson, without)}"
+
+
+def _links_of(lesson: str, without: str | None) -> list[tuple[str, str]]:
+    """Return the links to raft.md, to the other version of the lesson, and to the next lesson."""
+    links = [("Learning Raft", "../raft.html")]
+    if without:
+        links.append(("With all rules", _file_name_of(lesson)))
+    elif rule := RULE_OF_LESSON.get(lesson):
+        links.append((f"Without the rule {rule}", _file_name_of(lesson, rule)))
+    if lesson != LESSONS[-1]:
+        following = LESSONS[LESSONS.index(lesson) + 1]
+        links.append((f"Next lesson: {following}", _file_name_of(following)))
+    return links
 
 
 def on_files(files: Files, config: Any) -> Files:
     """Add a page for each lesson, and another one without its rule."""
     texts = stories()
     for lesson, without in (*((lesson, None) for lesson in LESSONS), *RULE_OF_LESSON.items()):
-        page = page_of(record(lesson, steps_in(texts[lesson]), without))
+        page = page_of(record(lesson, steps_in(texts[lesson]), without), links=_links_of(lesson, without))
         files.append(File.generated(config, _path_of(lesson, without), content=page))
     return files
 

@@ -54,3 +54,15 @@ def test_raft_md_links_each_lesson_with_and_without_its_rule(site: Path) -> None
     assert {f"lessons/{name}.html" for name in (*LESSONS, *unsafe)} == linked
     for link in linked:
         assert ("-without-" in link) == bool(re.search(r'"harm":"\w', (site / link).read_text("utf-8"))), link
+
+
+def test_each_lesson_links_raft_md_the_next_lesson_and_its_other_version(site: Path) -> None:
+    def links_of(name: str) -> set[str]:
+        return set(re.findall(r'<a href="([^"]+)"', (site / "lessons" / name).read_text("utf-8")))
+
+    for number, lesson in enumerate(LESSONS):
+        common = {"../raft.html", *(f"{following}.html" for following in LESSONS[number + 1 : number + 2])}
+        unsafe = {path.name for path in (site / "lessons").glob(f"{lesson}-without-*.html")}
+        assert common | unsafe == links_of(f"{lesson}.html")
+        for name in unsafe:
+            assert common | {f"{lesson}.html"} == links_of(name)
