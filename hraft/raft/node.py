@@ -133,15 +133,20 @@ class RaftNode:
         if isinstance(message, RequestVote) and not message.leadership_transfer and state.has_leader_contact:
             explain_vote(state, sender, message)
             return  # Leader stickiness: not even the term is adopted (Section 4.2.3, E17).
-        if message.term > term:
-            is_from_leader = isinstance(message, (AppendEntries, InstallSnapshot))
-            state.become_follower(message.term, sender if is_from_leader else None)
-        elif message.term < term:
-            self._refuse_stale(sender, message)
+        if message.term != term and not self._accept_other_term(sender, message):
             return
         _HANDLERS[type(message)](state, sender, message)
         if state.leadership is not None:
             leader.after_event(state, state.leadership)
+
+    def _accept_other_term(self, sender: str, message: Message) -> bool:
+        """Adopt a later term, and refuse an earlier term (Section 3.3). Return whether the message is to be handled."""
+        if message.term < self.state.term:
+            self._refuse_stale(sender, message)
+            return False
+        is_from_leader = isinstance(message, (AppendEntries, InstallSnapshot))
+        self.state.become_follower(message.term, sender if is_from_leader else None)
+        return True
 
     def _refuse_stale(self, sender: str, message: Message) -> None:
         """Answer requests of an earlier term with the present one; ignore responses (E4, L23)."""
