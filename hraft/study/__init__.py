@@ -6,8 +6,8 @@ harm       a cluster that lacks a rule, and what goes wrong in it
 legend     explanations of the notation, each at its first use
 notation   messages and logs as text
 page/      a recording as one HTML page
-recording  a play as frames, and the times of its messages
-rules      the five rules that a play can do without
+recording  a run as frames, and the times of its messages
+rules      the rules that `--without` can remove
 stage      the steps on the real core, such as `timeout n1`
 steps      the language of steps, which `hraft.lab` shares
 stories/   steps with comments. Indented lines are what happened, which the tests compare
@@ -22,6 +22,7 @@ from importlib.resources import files
 LESSONS = (
     "election",
     "replication",
+    "terms",
     "split-vote",
     "one-vote",
     "saved-vote",

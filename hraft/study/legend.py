@@ -11,25 +11,32 @@ Note = tuple[str, str]
 #: Each step shows the table, so these notes come with the first step.
 TABLE_NOTES: tuple[Note, ...] = (
     ("", "log: the term of each entry, below its index. inbox: messages that wait."),
-    ("", "commit: the last entry that the node knows to be committed."),
+    ("", "commit: the index up to which the node may apply its log (commitIndex)."),
 )
 MESSAGE_NOTES: tuple[Note, ...] = (
-    (r" last \d+\.\d", "last 3.2: the candidate's last entry has index 3 and term 2."),
+    (r" last \d+\.\d", "last 3.2 means: the candidate's last entry has index 3 and term 2."),
     (r"^[\w-]+->", "Indented below a message that arrives is what its receiver does."),
-    (r"\d\.\d+:", "3.2:x is an entry with index 3, term 2 and the command x."),
-    (r"\d:noop", "noop: an entry without a command."),
-    (r" after \d+\.\d", "after 3.2: the entry before the new ones (prevLogIndex, prevLogTerm)."),
+    (r"\d\.\d+:", "3.2:x means: an entry with index 3, term 2 and the command x."),
+    (r"\d:noop\b", "noop: an entry without a command."),
+    (r" after \d+\.\d", "after: the entry before the new entries (prevLogIndex.prevLogTerm)."),
+    (r" (last|after) 0\.0", "0.0: the position before the first entry of a log."),
+    (r"AppendEntries .* commit \d", "commit in a message: the leader's commit index (leaderCommit)."),
+    (r"\d heartbeat ", "heartbeat: an AppendEntries message without entries."),
     (r" match \d", "match: how far the follower's log equals the leader's (matchIndex)."),
 )
 #: The notation that only the real nodes use.
 CORE_NOTES: tuple[Note, ...] = (
     ("", "Each log begins with entry 1, which lists the members."),
-    (r"^> (tick|pass-time)", "A tick is the unit of time. An election timeout is 10 to 20 ticks."),
+    (r"^> (tick|pass-time)", "A tick is the unit of time. An election timeout is 11 to 20 ticks."),
+    (r" refused \d+:", "refused 3 means: the follower lacks the leader's entry at index 3."),
+    (r" truncate from \d", "truncate from 3 means: delete entry 3 and all later entries."),
+    (r"\bPreVote ", "PreVote: asks whether the node could win, before it changes any term."),
+    (r"\d:\[", "[n1 n2 (n3)]: an entry that lists the members; n3 does not vote yet."),
     (r" next \d", "next: the next entry to send to the follower (nextIndex)."),
-    (r" probe ", "probe: the leader does not yet know where the two logs agree."),
+    (r" probe match ", "probe: the leader still searches for the last entry that both logs have."),
+    (r" replicate match ", "replicate: the leader sends new entries without waiting for responses."),
     (r" round \d", "round: the number of a heartbeat, which its response repeats."),
     (r"^> snapshot|InstallSnapshot", "s in a log: a snapshot has replaced this entry."),
-    (r"\bSection \d", "Section numbers are those of Ongaro's dissertation."),
 )
 
 

@@ -1,4 +1,4 @@
-"""The rules of Raft that a play can do without. Each is one function of the core, which is replaced while a step is played."""
+"""The rules of Raft that `--without` can remove. Each rule is one function of the core, which is replaced during a step."""
 
 from __future__ import annotations
 
@@ -8,8 +8,9 @@ from contextlib import contextmanager
 import msgspec
 
 from hraft.raft import election, follower, leader
+from hraft.raft.node import RaftNode
 from hraft.raft.state import RaftState
-from hraft.raft.types import HardState
+from hraft.raft.types import HardState, Message
 
 
 class Rule(msgspec.Struct, frozen=True):
@@ -26,7 +27,24 @@ def _restore_only_the_term(state: RaftState, saved: HardState) -> None:
     state.hard_state = HardState(saved.term)
 
 
+def _accept_any_term(node: RaftNode, sender: str, message: Message) -> bool:
+    """Handle each message as if it had the receiver's term.
+
+    A node that does not lead still adopts a later term. Otherwise it would keep its first vote, and no second election could
+    succeed.
+    """
+    if message.term > node.state.term and node.state.leadership is None:
+        node.state.become_follower(message.term, None)
+    return True
+
+
 RULES = {
+    "terms": Rule(
+        RaftNode,
+        "_accept_other_term",
+        _accept_any_term,
+        "nodes accept old terms, and leaders ignore new terms",
+    ),
     "one-vote": Rule(
         election,
         "_is_vote_free",
@@ -55,7 +73,7 @@ RULES = {
         leader,
         "_is_of_own_term",
         lambda state, index: True,
-        "a leader commits entries of earlier terms by counting copies",
+        "a leader commits entries of earlier terms by counting replicas",
     ),
 }
 

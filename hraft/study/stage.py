@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from random import Random
 
 from hraft.errors import HraftError
-from hraft.raft import election
+from hraft.raft import election, leader
 from hraft.raft.codec import new_entry
 from hraft.raft.types import (
     EntryKind,
@@ -75,9 +76,12 @@ class Stage(StepRunner[Cluster]):
 
     def heartbeat(self, node: str) -> None:
         """Let a leader's heartbeat timer fire."""
-        if self.cluster[node].role is not Role.LEADER:
+        state = self.cluster[node].state
+        leadership = state.leadership
+        if leadership is None:
             raise WrongStep(f"{node} does not lead, so it sends no heartbeats")
-        self.tick(node, str(self.cluster.settings.heartbeat_interval_ticks))
+        # No time passes. Ticks would send a second message to announce the commit index, and could make the leader step down.
+        self._ask(node, lambda: leader.heartbeat(state, leadership))
 
     def settle(self, *cut_off: str) -> None:
         """Deliver until all is quiet, without these nodes."""
@@ -231,9 +235,9 @@ class Stage(StepRunner[Cluster]):
         node = server.node
         terms = " ".join(str(node.term_at(index)) for index in range(node.state.log.first_index, node.last_index + 1))
         snapshot = f"snapshot {node.state.snapshot_index} " if node.state.snapshot_index else ""
-        leader = "" if node.leader_id in (None, name) else f" of {node.leader_id}"
+        of_leader = "" if node.leader_id in (None, name) else f" of {node.leader_id}"
         self.told.append(
-            f"{name} {node.role.value}{leader} term {node.current_term} {snapshot}log [{terms}] commit {node.commit_index}"
+            f"{name} {node.role.value}{of_leader} term {node.current_term} {snapshot}log [{terms}] commit {node.commit_index}"
         )
 
     def _ask(self, name: str, event: Callable[[], object]) -> None:
@@ -251,6 +255,9 @@ class Stage(StepRunner[Cluster]):
     def _tell_decision(self, name: str, words: str) -> None:
         if "just heard" in words:
             words += f" (`campaign` skips that wait, and `tick {name} 10` ends it)"
+        if self.without == "terms":
+            # The core names the receiver's term, which is the leader's term only with the rule.
+            words = re.sub(r"(the leader \S+) of term \d+", r"\1", words)
         line = f"  {name} {words.replace('this node', name)}"
         if not words.startswith("granted") and line not in self.told:
             self.told.append(line)
