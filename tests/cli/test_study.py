@@ -1,12 +1,15 @@
 """`hraft study`, and the page that teaches with it."""
 
+import json
 import re
 from pkgutil import resolve_name
 
 import pytest
 
-from hraft.study import LESSONS
+from hraft.study import LESSONS, stories
+from hraft.study.legend import MESSAGE_NOTES, Legend
 from hraft.study.rules import RULES
+from hraft.study.stage import Stage
 from hraft.study.steps import STEPS
 from tests.cli.study_cases import screens, study
 from tests.support.paths import ROOT
@@ -95,7 +98,7 @@ def test_the_functions_for_the_rules_of_figure_2_exist():
 
 def test_the_page_quotes_what_its_lessons_print():
     sections = re.findall(r"^    hraft study ([^\n]+)\n(.*?)(?=\n##|\n    hraft study )", PAGE, re.MULTILINE | re.DOTALL)
-    assert len(sections) == 7
+    assert len(sections) == 8
     for words, text in sections:
         printed = " ".join(study(*words.split()).split())
         quoted = [" ".join(line.split()) for line in text.splitlines() if line.startswith("    ")]
@@ -115,3 +118,105 @@ def test_the_steps_of_the_page_end_with_a_refused_vote():
 
 def test_time_alone_elects_a_leader():
     assert re.search(r"n[23] +leader", study("-", typed="timeout n1\nsettle\ncrash n1\npass-time 60"))
+
+
+@pytest.mark.parametrize(
+    ("explanation", "use"),
+    [
+        ("**state machine**", "State Machine Safety"),
+        ("`last 1.1` is", "RequestVote term 2 last 1.1"),
+        ("## The rule of terms", "exceptions"),
+        ("**election timeout**", "**candidate**"),
+    ],
+)
+def test_the_page_explains_a_term_before_it_uses_the_term(explanation, use):
+    assert PAGE.index(explanation) < PAGE.index(use)
+
+
+def test_the_page_has_the_names_of_the_paper_and_the_steps_of_the_network():
+    assert all(f"`{name}" in PAGE for name in ("nextIndex", "matchIndex", "prevLogIndex", "reorder", "duplicate"))
+
+
+def test_the_first_lesson_teaches_timeouts_and_heartbeats():
+    printed = study("election")
+    assert all(words in printed for words in ("election timeout", "random", "> heartbeat n1", "resets the election timer"))
+
+
+def test_the_printed_steps_of_a_lesson_can_be_pasted():
+    def without_comments(printed):
+        return [line for line in printed.splitlines() if not line.startswith("#")]
+
+    printed = study("election")
+    steps = [line for line in printed.splitlines() if line.startswith("> ")]
+    assert without_comments(study("-", typed="\n".join(steps))) == without_comments(printed)
+
+
+@pytest.mark.parametrize("step", ["voters 5", "voters n1:1, 2"])
+def test_wrong_voters_show_the_right_form(step):
+    message = " ".join(study("-", typed=step, code=2).split())
+    assert "`voters n1 n2 n3`" in message
+    assert "`voters n1:1,2 n2:1 n3:1`" in message
+
+
+@pytest.mark.parametrize("step", ["settle", "pass-time 3", "restart n2"])
+def test_no_line_repeats_the_table(step):
+    last = study("-", typed=f"campaign n1\nsettle\n{step}\n").rpartition(f"> {step}\n")[2]
+    assert last.split()[:2] == ["node", "role"]
+    assert len(re.findall(r"^ +n\d ", last, re.MULTILINE)) == 3
+
+
+@pytest.mark.parametrize("lesson", LESSONS)
+def test_only_comments_precede_the_first_step(lesson):
+    assert all(line.startswith("#") for line in study(lesson).partition("\n> ")[0].splitlines())
+
+
+@pytest.mark.parametrize(
+    ("lesson", "notation", "note"),
+    [
+        ("election", " last 1.1", "(last 3.2"),
+        ("election", "2.2:noop", "(3.2:x"),
+        ("election", " after 1.1", "(after:"),
+        ("election", " heartbeat commit", "(heartbeat:"),
+        ("replication", " match 3", "(match:"),
+        ("replication", " refused 3:", "(refused 3"),
+        ("split-vote", " round 1", "(round:"),
+        ("previous-entry", " truncate from 3", "(truncate from"),
+        ("probe-and-replicate", " next ", "(next:"),
+    ],
+)
+def test_a_notation_is_explained_once_at_its_first_use(lesson, notation, note):
+    steps = re.sub(r"(?m)^#.*", "", study(lesson)).split("\n> ")
+    first = next(step for step in steps if notation in step)
+    assert [step for step in steps if note in step] == [first]
+
+
+def test_the_first_lesson_has_no_note_that_it_does_not_need():
+    assert not re.search(r"\((probe|next|round|match|s in a log|A tick|PreVote|0\.0)", study("election"))
+
+
+def test_an_empty_log_has_a_note():
+    assert any(note.startswith("0.0:") for note in Legend(MESSAGE_NOTES).new_notes(["  n1->n2 RequestVote term 1 last 0.0"]))
+
+
+def test_each_note_fits_one_line():
+    assert max(len(f"    ({note})") for _, note in Stage.NOTES) <= 80
+
+
+def test_a_section_number_names_its_source():
+    assert not any(re.search(r"Section [\d.]+\)", text) for text in stories().values())
+
+
+@pytest.mark.parametrize(
+    ("step", "fates"),
+    [
+        ("heartbeat n1", ["append 3 waiting", "append 4 waiting", "heartbeat waiting"]),
+        ("reorder n1->n2", ["append 3 waiting", "append 4 delivered"]),
+        ("duplicate n1->n2", ["append 3 delivered", "append 3 waiting", "append 4 delivered", "append 4 waiting"]),
+    ],
+)
+def test_the_html_page_draws_the_messages_of_a_step(tmp_path, step, fates):
+    page = tmp_path / "page.html"
+    study("-", "--html", str(page), typed=f"campaign n1\nsettle\npropose n1 x\npropose n1 y\n{step}\n")
+    recording = json.loads(re.search(r'type="application/json">(.*?)</script>', page.read_text("utf-8"))[1])
+    arrows = [f"{each['label']} {each['fate']}" for each in recording["scenes"][-1]["messages"] if each["to"] == "n2"]
+    assert sorted(arrows[2:]) == fates  # The first two messages belong to the election.

@@ -16,5 +16,5 @@ def test_20_000_steps_do_no_harm_with_all_rules():
 def test_without_a_rule_random_steps_end_in_harm_or_go_on(rule):
     harms = [play_at_random(seed, 150, rule).harm for seed in range(60)]
     assert all(harm.endswith(("Safety)", "Completeness)")) for harm in harms if harm)
-    if rule in ("one-vote", "up-to-date"):  # The others need rarer orders of events.
+    if rule in ("terms", "one-vote", "up-to-date"):  # The others need rarer orders of events.
         assert any(harms)

@@ -12,16 +12,20 @@ from hraft.study.steps import WrongStep, steps_in
 from tests.support.study_steps import play
 
 LOST_WRITE = "n1 told its client that x was written, and n3 has replaced that entry with 3.3:noop (State Machine Safety)"
+FALSE_PROMISE = "n1 told its client that x was written, but the committed entry 3 is 3.3:noop"
 HARMS = [
+    ("terms", "terms", FALSE_PROMISE),
+    ("partition", "terms", FALSE_PROMISE),
     ("one-vote", "one-vote", "n1 and n2 were both elected in term 2"),
     ("saved-vote", "saved-vote", "n1 and n2 were both elected in term 2"),
     ("up-to-date", "up-to-date", LOST_WRITE),
-    ("previous-entry", "previous-entry", "n1 told its client that x was written, but the committed entry 3 is 3.3:noop"),
+    ("previous-entry", "previous-entry", FALSE_PROMISE),
     ("own-term", "own-term", LOST_WRITE),
     ("figure-8", "own-term", "n1 committed 2.2:noop, and n5 has replaced that entry"),
 ]
 FIVE = "voters n1 n2 n3 n4 n5; "
 SOLUTIONS = {
+    "terms": "campaign n1; deliver n1->n3; campaign n1; campaign n2; campaign n2; deliver n2->n3 n3->n2 n3->n1",
     "one-vote": FIVE + "campaign n1; campaign n2; deliver n3 n4; deliver n3->n1 n4->n1 n3->n2 n4->n2",
     "saved-vote": FIVE + "campaign n1; campaign n2; deliver n1->n3 n1->n4 n2->n5; restart n3; deliver n2->n3; deliver n1 n2",
     "up-to-date": "campaign n1; settle; propose n1 x; settle n3; campaign n3; settle n1",
@@ -54,7 +58,8 @@ def test_an_exercise_has_a_solution_that_the_rule_prevents(rule):
 
 @pytest.mark.parametrize("rule", RULES)
 def test_the_lack_of_a_rule_alone_is_no_harm(rule):
-    _, told = play(stories()["partition"] + stories()["election"], rule)
+    lessons = ["replication", "election"] if rule == "terms" else ["partition", "election"]
+    _, told = play("".join(stories()[lesson] for lesson in lessons), rule)
     assert "Harm" not in told
     assert "Warning" not in told
 
@@ -164,3 +169,59 @@ def test_a_command_may_look_like_a_link():
     for step in ("campaign n1", "settle", "propose n1 ->x"):
         told = stage.play(step)
     assert any("->x" in line for line in told)
+
+
+TWO_WRITES = "campaign n1; settle; propose n1 x; propose n1 y; "
+
+
+def test_without_terms_an_old_leader_is_not_given_the_term_of_its_follower():
+    assert "n2 dropped its entry 3: the leader n1 has an entry 3 of term 2" in play(stories()["terms"], "terms")[1]
+
+
+def test_a_heartbeat_is_one_message_for_each_follower():
+    stage, _ = play("campaign n1; settle")
+    assert stage.play("heartbeat n1") == [f"  n1->{to} AppendEntries term 2 after 2.2 heartbeat commit 2" for to in ("n2", "n3")]
+
+
+def test_only_a_leader_sends_heartbeats():
+    with pytest.raises(WrongStep, match="n1 does not lead"):
+        Stage().play("heartbeat n1")
+
+
+@pytest.mark.parametrize(("between", "has_timed_out"), [("heartbeat n1; settle", False), ("settle", True)])
+def test_a_heartbeat_resets_the_election_timer(between, has_timed_out):
+    _, told = play(f"campaign n1; settle; tick n2 8; {between}; tick n2 8")
+    assert ("n2 is a pre-candidate" in told) == has_timed_out
+
+
+def test_reorder_delivers_the_newest_message_first():
+    stage, told = play(TWO_WRITES + "reorder n1->n2")
+    assert told.endswith("n2->n1 AppendEntriesResponse term 2 refused 3: its log ends at 2")
+    assert "3.2:x" in stage.play("deliver n1->n2")[0]
+    stage.play("settle")
+    assert logs(stage) == ["1222"] * 3
+
+
+def test_a_duplicate_arrives_again_and_is_saved_once():
+    stage, told = play(TWO_WRITES + "duplicate n1->n2")
+    assert "n2 saves term 2 vote n1 4.2:y" in told
+    again = "\n".join(stage.play("deliver n1->n2"))
+    assert again.count("n1->n2 AppendEntries ") == 2
+    assert "saves" not in again
+
+
+@pytest.mark.parametrize("verb", ["reorder", "duplicate"])
+def test_reorder_and_duplicate_need_a_link_with_messages(verb):
+    assert Stage().play(f"{verb} n1->n2") == ["empty: no message waits on n1->n2"]
+    with pytest.raises(WrongStep, match="such as n1->n2"):
+        Stage().play(f"{verb} n1")
+
+
+@pytest.mark.parametrize(
+    ("typed", "step"),
+    [("> campaign n1", "campaign n1"), ("partition n2, n3", "partition n2 n3"), ("deliver n3→n2", "deliver n3->n2")],
+)
+def test_a_step_as_people_type_it(typed, step):
+    stage, told = play(f"campaign n3; {typed}")
+    assert stage.played[-1] == step
+    assert told == play(f"campaign n3; {step}")[1]

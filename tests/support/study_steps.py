@@ -1,4 +1,4 @@
-"""Plays of `hraft study` for tests."""
+"""Runs of `hraft study` for tests."""
 
 from random import Random
 
@@ -27,6 +27,9 @@ def random_step(chance: Random) -> str:
         f"deliver {one}": 2,
         f"drop {one}->{other}": 3,
         "drop": 1,
+        f"reorder {one}->{other}": 3,
+        f"duplicate {one}->{other}": 2,
+        f"heartbeat {one}": 3,
         f"propose {one} {chance.choice('abcdef')}": 10,
         f"crash {one}": 1,
         f"restart {one}": 4,

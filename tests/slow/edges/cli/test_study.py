@@ -16,6 +16,7 @@ from hraft.study.stage import Stage
 from hraft.study.steps import STEPS, WrongStep, steps_in
 from tests.cli.study_cases import screens, study
 from tests.support.requirements import needs_posix
+from tests.support.study_steps import play_at_random
 
 
 def test_each_story_is_listed_and_plays_into_a_pipe():
@@ -64,8 +65,18 @@ def test_a_terminal_waits_and_goes_on_after_a_wrong_step(monkeypatch, story, typ
     assert absent not in printed.decode()
 
 
-@pytest.mark.parametrize(("name", "without"), [*((name, None) for name in stories()), *zip(RULES, RULES, strict=True)])
+@pytest.mark.parametrize(
+    ("name", "without"), [*((name, None) for name in stories()), *zip(RULES, RULES, strict=True), ("partition", "terms")]
+)
 def test_a_story_fits_80_by_24(monkeypatch, capsys, name, without):
     pages = screens(monkeypatch, capsys, steps_in(stories()[name]), without)
     assert max(map(len, pages)) < 24
     assert max(len(line) for page in pages for line in page) <= 80
+
+
+@pytest.mark.parametrize("without", [None, "terms"])
+@pytest.mark.parametrize("seed", range(4))
+def test_random_steps_give_a_page(tmp_path, seed, without):
+    steps = play_at_random(seed, 100, without).played
+    options = ["--without", without] if without else []
+    assert "Wrote " in study("-", "--html", str(tmp_path / "page.html"), *options, typed="\n".join(steps))
