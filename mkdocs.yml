@@ -56,6 +56,7 @@ nav:
       - Embedding: embedding.md
       - Deploying: deploying.md
       - Learning Raft: raft.md
+      - Writing your own Raft: lab.md
   - Operations:
       - Running a node: operating.md
       - Members: membership.md

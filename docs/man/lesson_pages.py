@@ -16,7 +16,7 @@ from hraft.study.rules import RULES
 from hraft.study.steps import steps_in
 
 PLACEHOLDER = "<!-- The site links the pages of the lessons here. -->"
-RULE_OF_LESSON = {**{rule: rule for rule in RULES}, "figure-8": "own-term"}
+RULE_OF_LESSON = {**{rule: rule for rule in RULES}, "partition": "terms", "figure-8": "own-term"}
 
 
 def _file_name_of(lesson: str, without: str | None = None) -> str:

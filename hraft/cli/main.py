@@ -81,7 +81,8 @@ SUBCOMMANDS: dict[str, dict[str, tuple[str, str, str]]] = {
         "certs": ("security.certs", "certs", "Create certificates for TLS."),
     },
     "Other": {
-        "study": ("study", "study", "Step through elections, writes and repairs of Raft."),
+        "study": ("learning.study", "study", "Step through elections, writes and repairs of Raft."),
+        "lab": ("learning.lab", "lab", "Write Raft yourself, and get a short counterexample for each bug."),
         "completion": ("completion", "completion", "Print the completion script for a shell."),
         "version": ("completion", "version", "Print the version."),
     },

@@ -5,8 +5,9 @@ import sys
 import click
 from click.testing import CliRunner
 
+from hraft.cli.learning.study import play
 from hraft.cli.main import main
-from hraft.cli.study import _play
+from hraft.study.stage import Stage
 
 
 def study(*words, typed=None, code=0):
@@ -27,5 +28,5 @@ def screens(monkeypatch, capsys, lines, without=None, is_typed=False):
     monkeypatch.setenv("LINES", "24")
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     monkeypatch.setattr("builtins.input", lambda text: next(prompt([""])))
-    _play(prompt(lines) if is_typed else lines, without, is_terminal=True, is_typed=is_typed)
+    play(Stage(without), prompt(lines) if is_typed else lines, without, is_terminal=True, is_typed=is_typed)
     return [click.unstyle(page).splitlines() for page in capsys.readouterr().out.split("\f")]

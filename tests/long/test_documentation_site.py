@@ -50,7 +50,7 @@ def test_no_page_asks_another_server(site: Path) -> None:
 
 def test_raft_md_links_each_lesson_with_and_without_its_rule(site: Path) -> None:
     linked = set(re.findall(r'href="(lessons/[^"]+)"', (site / "raft.html").read_text("utf-8")))
-    unsafe = [*(f"{rule}-without-{rule}" for rule in RULES), "figure-8-without-own-term"]
+    unsafe = [*(f"{rule}-without-{rule}" for rule in RULES), "partition-without-terms", "figure-8-without-own-term"]
     assert {f"lessons/{name}.html" for name in (*LESSONS, *unsafe)} == linked
     for link in linked:
         assert ("-without-" in link) == bool(re.search(r'"harm":"\w', (site / link).read_text("utf-8"))), link

@@ -31,6 +31,7 @@ MAY_IMPORT: dict[str, tuple[str, ...]] = {
     "long_work": ("turn_share",),
     "raft": BASE,
     "study": (*BASE, "raft"),
+    "lab": ("study",),
     "kv": (*BASE, "long_work"),
     "net": (*BASE, "turn_share"),
     "storage": (*BASE, "metrics", "raft"),
@@ -72,7 +73,7 @@ MAY_IMPORT: dict[str, tuple[str, ...]] = {
         "etcd",
     ),
     "serve": ("operating_system",),
-    "cli": (*BASE, "__init__", "raft", "kv", "net", "storage", "auth", "client", "server.node_process", "study"),
+    "cli": (*BASE, "__init__", "raft", "kv", "net", "storage", "auth", "client", "server.node_process", "study", "lab"),
     "__main__": ("cli", "serve"),
     "simulation": (
         *BASE,
@@ -115,7 +116,7 @@ PARTS = {
         "session",
         "main reactor",
         "backup",
-        "deployment locking security store study",
+        "deployment learning locking security store",
         "operating",
     ),
     "simulation": ("machine", "checks hosting", "nodes clients.plan", "result", "clients cluster", "__main__"),
@@ -251,10 +252,11 @@ def test_the_simulator_knows_none_of_its_checks() -> None:
     assert set() == {name for name in imported if name.startswith("simulation.")} - alone
 
 
-def test_a_node_imports_nothing_from_study() -> None:
-    """`hraft study` can take rules out of Raft. Only its command imports that code, so no node can."""
-    importers = {name for name, path in _modules().items() if any(_is_below(each, ("hraft.study",)) for each in _imports(path))}
-    assert {name for name in importers if not _is_below(name, ("study",))} == {"cli.study"}
+def test_a_node_imports_nothing_from_study_or_the_lab() -> None:
+    """`hraft study` can take rules out of Raft, and the lab executes a student's code. Only their commands import them."""
+    learning = ("hraft.study", "hraft.lab")
+    importers = {name for name, path in MODULES.items() if any(_is_below(each, learning) for each in _imports(path))}
+    assert {name for name in importers if not _is_below(name, ("study", "lab", "cli.learning"))} == set()
 
 
 def test_the_table_has_no_cycles() -> None:

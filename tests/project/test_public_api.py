@@ -16,6 +16,7 @@ from unittest.mock import create_autospec
 import pytest
 
 import hraft
+import hraft.lab
 import hraft.testing
 from tests.support.paths import ROOT
 
@@ -26,6 +27,7 @@ PINNED = Path(__file__).with_name("public_api.txt")
 CONSTRUCTED = {
     *("AsyncioClient", "BlockingClient", "TwistedClient", "HraftService", "Cluster", "Faults", "NodeProcess"),
     *("Compare", "Delete", "Get", "Put", "Txn", "SnapshotPolicy", "Timing"),
+    *("Entry", "RequestVote", "RequestVoteResponse", "AppendEntries", "AppendEntriesResponse"),
 }
 
 
@@ -113,7 +115,7 @@ def with_arguments(name: str, function: Any) -> str:
 
 def surface() -> Iterator[str]:
     """Return a line for each public name and each of its members."""
-    for module in (hraft, hraft.testing):
+    for module in (hraft, hraft.testing, hraft.lab):
         for name in module.__all__:
             value = getattr(module, name)
             value = getattr(value, "_fixture_function", value)

@@ -1,0 +1,1 @@
+"""The commands for learning Raft: `hraft study` and `hraft lab`."""

@@ -1,0 +1,156 @@
+"""`hraft lab`: writes a starter file for a student's own Raft, and checks that Raft."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import sys
+from importlib.resources import files
+
+import click
+
+from hraft.cli.learning.files import check_page_path, fail, load_student_file, write_page
+from hraft.cli.learning.terminal import Screen, say
+from hraft.lab.failures import CodeError
+from hraft.lab.runner import LabRunner
+from hraft.lab.stages import DEFAULT_RUNS_COUNT, STAGES, Result, Stage, search
+from hraft.lab.student_file import StudentFile, silenced, without_breakpoints
+from hraft.study.recording import Recording, record_into
+from hraft.study.steps import WrongStep
+
+#: The progress of a stage is shown as this many dots.
+_DOTS_COUNT = 10
+
+
+@click.group()
+def lab() -> None:
+    """Write Raft yourself, and get a short counterexample for each bug. This needs no node.
+
+    \b
+    Example:
+      hraft lab new raft.py
+      hraft lab check raft.py
+    """
+
+
+@lab.command()
+@click.argument("file")
+@click.option("--solved", is_flag=True, help="Write a complete Raft instead of empty methods.")
+def new(file: str, solved: bool) -> None:
+    """Write a starter file: Figure 2 of the Raft paper as a class with empty methods.
+
+    An existing FILE is never overwritten.
+    """
+    source = (files("hraft.lab") / ("solution.py" if solved else "starter.py")).read_bytes()
+    try:
+        with open(file, "xb") as output:
+            output.write(source)
+    except FileExistsError as error:
+        raise click.UsageError(f"{file!r} exists already, and is left as it is; choose another name") from error
+    except OSError as error:
+        raise click.UsageError(f"cannot write {file!r}: {error.strerror}; choose another path") from error
+    task = "Read it" if solved else "Fill in its methods"
+    say(f"Wrote {click.format_filename(file)}. {task}, and run `hraft lab check {_quoted(file)}`.")
+
+
+@lab.command()
+@click.argument("file")
+@click.option(
+    "--runs",
+    "runs_count",
+    type=click.IntRange(min=1),
+    default=DEFAULT_RUNS_COUNT,
+    show_default=True,
+    metavar="N",
+    help="Number of runs in each stage.",
+)
+@click.option("--seed", type=int, default=0, show_default=True, metavar="N", help="Another seed tries other runs.")
+@click.option("--html", metavar="PAGE", help="Also draw the counterexample in PAGE, for a browser.")
+def check(file: str, runs_count: int, seed: int, html: str | None) -> None:
+    """Search for a bug in the Raft in FILE, and explain it step by step.
+
+    The four stages are elections, replication, faults of the network, and crashes. Each stage checks the five safety properties
+    of the paper's Figure 3, and liveness, with three and five nodes. The check stops at the first stage that fails, with exit
+    code 1. It executes FILE as Python code.
+    """
+    if html is not None:
+        check_page_path(html, file)
+    try:
+        student_file = load_student_file(file)
+        events_count = 0
+        for number, stage in enumerate(STAGES, 1):
+            result = _check_stage(student_file, number, stage, runs_count, seed)
+            if result.steps is not None:
+                _explain(student_file, file, number, result, html)
+                raise click.exceptions.Exit(1)
+            events_count += result.events_count
+    except CodeError as error:
+        fail(error)
+    say(f"No bug was found in {len(STAGES) * runs_count:,} runs, with {events_count:,} calls of your methods.")
+    say("That is no proof. --runs tries more runs, and --seed tries other ones.")
+    if html is not None:
+        say(f"There is no counterexample, so {click.format_filename(html)} was not written.")
+
+
+def _check_stage(file: StudentFile, number: int, stage: Stage, runs_count: int, seed: int) -> Result:
+    """Run one stage, and print one line with its progress. Exits if a method of the stage is still empty."""
+    click.echo(f"Stage {number} of {len(STAGES)}, {stage.title} ", nl=False)
+    if empty := [method for method in stage.methods if file.is_empty(method)]:
+        say("... is not written yet.")
+        say(f"Write {empty[0]} next. Its docstring in the starter file says what it must do.")
+        if empty[1:]:
+            say(f"This stage also needs {', '.join(empty[1:])}.")
+        raise click.exceptions.Exit(1)
+
+    def show_progress(count: int) -> None:
+        if count * _DOTS_COUNT // runs_count > (count - 1) * _DOTS_COUNT // runs_count:
+            click.echo(".", nl=False)
+
+    try:
+        result = search(file, stage.level, runs_count, seed, show_progress)
+    except CodeError:
+        say("... failed.")
+        raise
+    say(f" passed {runs_count:,} runs." if result.steps is None else f"... failed in run {result.runs_count:,}.")
+    return result
+
+
+def _explain(file: StudentFile, path: str, stage_number: int, result: Result, html: str | None) -> None:
+    """Narrate a counterexample, and say how to replay it."""
+    steps = [" ".join(step) for step in result.steps or ()]
+    with silenced():
+        runner = LabRunner(file)
+    screen = Screen(runner, sys.stdout.isatty(), is_paged=False)
+    introduction = f"This counterexample has {len(steps)} {'step' if len(steps) == 1 else 'steps'}."
+    screen.say("", introduction, "")
+    try:
+        for number, step in enumerate(steps, 1):
+            screen.say(f"# Step {number}", f"> {step}")
+            with without_breakpoints():
+                screen.play(step)
+    except WrongStep:
+        pass  # The nodes have taken another course than in the search.
+    if runner.failure is None:
+        screen.say(
+            f"Error: the search has found this failure, but the same steps do not repeat it: {result.failure}",
+            "Your code must behave the same each time. Remove its use of random numbers, the time, or files.",
+        )
+        return
+    screen.say("", "To replay this with print() and breakpoint(), save these lines as steps.txt:", "")
+    say("\n".join(f"    {step}" for step in steps))
+    say(f"\nThen run: hraft study steps.txt --with {_quoted(path)}")
+    if html is None:
+        say("For a picture, run the check again with --html lesson.html.")
+        return
+    recording = Recording(f"Stage {stage_number}: {STAGES[stage_number - 1].title}", None, "", file.name)
+    with silenced():
+        record_into(recording, enumerate([f"# {introduction}", *steps]), lambda: LabRunner(file), is_typed=True)
+    write_page(html, recording)
+    say(f"Wrote {click.format_filename(html)}. Open it in a browser, and use the arrow keys.")
+
+
+def _quoted(path: str) -> str:
+    """Return a path as it is typed in a shell. The backslashes of Windows need no quotes."""
+    name = click.format_filename(path)
+    with_slashes = name.replace(os.sep, "/")
+    return name if shlex.quote(with_slashes) == with_slashes else shlex.quote(name)

@@ -1,0 +1,23 @@
+"""The lab, in which a student writes Raft. `hraft lab check` searches the student's code for bugs, and explains the first one.
+
+The names in `__all__` are public. The modules are private:
+
+node, messages      what the student's code imports
+starter, solution   the two files that `hraft lab new` writes
+student_file        loads the student's code, stops its endless loops, and reports its exceptions
+state               the state of a node, and the checks of its types
+cluster             the student's nodes with their disks, timers and messages
+safety, liveness    the properties that a cluster checks
+failures            what a check raises, and the sections of the paper
+runner              the steps of `hraft study` on that cluster
+narration           describes each event
+diagnosis           warns of events that contradict Figure 2, so that the student sees the cause of a failure
+stages              the four stages of the check
+moves, scenarios    the random and the directed runs of a stage
+shrinking           reduces a failed run to a few steps
+"""
+
+from hraft.lab.messages import AppendEntries, AppendEntriesResponse, Entry, RequestVote, RequestVoteResponse
+from hraft.lab.node import Node
+
+__all__ = ["AppendEntries", "AppendEntriesResponse", "Entry", "Node", "RequestVote", "RequestVoteResponse"]

@@ -1,0 +1,165 @@
+"""One run of the search, and the moves from which runs are built.
+
+A move is a short sequence of steps with a purpose, such as "n1 is elected by these voters". Random moves reach interesting
+states far more often than random single messages do, because few random messages ever elect a second leader.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from enum import IntEnum
+from random import Random
+
+from hraft.lab.liveness import LONGEST_TIMEOUT_TICKS, LivenessChecker
+from hraft.lab.runner import LabRunner, Step
+from hraft.lab.state import State
+from hraft.lab.student_file import StudentFile
+
+#: The commands of a run. Their number limits the length of the logs.
+_COMMANDS = "abcdefghijkl"
+#: An exchange between a leader and a follower is cut short after this many round trips.
+_ROUND_TRIPS_COUNT = 8
+
+
+class Level(IntEnum):
+    """What can happen in a run. Each level includes the lower ones. Messages can be delayed on all levels."""
+
+    ELECTIONS = 1
+    COMMANDS = 2
+    #: Messages are lost, duplicated, reordered and shortened.
+    NETWORK_FAULTS = 3
+    CRASHES = 4
+
+
+class RunFailed(Exception):
+    """Ends the moves of a run. The run's runner has the failure."""
+
+
+class Run:
+    """A cluster, and the steps that it has run. Each method raises RunFailed when the student's code fails."""
+
+    def __init__(self, file: StudentFile, size: int, level: Level, chance: Random) -> None:
+        self.names = [f"n{number}" for number in range(1, size + 1)]
+        self.level, self.chance = level, chance
+        self.runner = LabRunner(file, is_narrated=False, names=self.names)
+        self.cluster = self.runner.cluster
+        self.steps: list[Step] = [] if size == 3 else [("voters", *self.names)]
+        self._commands = iter(_COMMANDS)
+
+    def step(self, *words: str) -> None:
+        self.steps.append(words)
+        self.runner.apply(words)
+        if self.runner.failure:
+            raise RunFailed
+
+    def state(self, name: str) -> State:
+        return self.cluster.servers[name].state
+
+    def is_leader(self, name: str) -> bool:
+        return self.state(name).role == "leader"
+
+    def others(self, name: str) -> list[str]:
+        """Return the other nodes in a random order."""
+        return self.chance.sample([other for other in self.names if other != name], len(self.names) - 1)
+
+    def is_waiting(self, sender: str, to: str) -> bool:
+        return any(envelope.to == to and envelope.sender == sender for envelope in self.cluster.wire)
+
+    def on_link(self, verb: str, sender: str, to: str) -> None:
+        """Run a step such as `deliver` for a link, unless the link is empty."""
+        if self.is_waiting(sender, to):
+            self.step(verb, f"{sender}->{to}")
+
+    # --- moves -----------------------------------------------------------------------------------
+
+    def voters_for(self, candidate: str) -> list[str]:
+        """Return just enough voters for a majority. Those that Raft allows to vote for the candidate are preferred."""
+        recency = self.state(candidate).recency
+        others = sorted(self.others(candidate), key=lambda name: self.state(name).recency > recency)
+        return others[: len(self.names) // 2]
+
+    def elect(self, candidate: str, voters: Sequence[str], verb: str = "deliver") -> None:
+        """Try to elect a candidate by these voters. Its first AppendEntries messages stay on the wire.
+
+        With the verb `reorder`, older messages on the same links keep waiting, too.
+        """
+        if self.is_leader(candidate):
+            # A leader of an earlier term must first learn of a later term.
+            latest = max(voters, key=lambda name: self.state(name).term)
+            self.step("heartbeat", candidate)
+            self.on_link(verb, candidate, latest)
+            self.on_link(verb, latest, candidate)
+        # The first attempt may only bring the candidate up to the term of the voters.
+        for _ in range(2):
+            if self.is_leader(candidate):
+                return
+            self.step("campaign", candidate)
+            for voter in voters:
+                if not self.is_leader(candidate):
+                    self.on_link(verb, candidate, voter)
+                    self.on_link(verb, voter, candidate)
+
+    def write(self, leader: str, count: int = 1) -> None:
+        """Give commands to a leader. Its messages stay on the wire."""
+        for _ in range(count):
+            if self.level >= Level.COMMANDS and self.is_leader(leader) and (command := next(self._commands, None)):
+                self.step("propose", leader, command)
+
+    def replicate(self, leader: str, follower: str, index: int | None = None, is_acknowledged: bool = True) -> None:
+        """Let a leader bring a follower's log up to `index`, or to its end. The last response can stay on the wire."""
+        for _ in range(_ROUND_TRIPS_COUNT):
+            if not self.is_leader(leader):
+                return
+            log = self.state(leader).log[: None if index is None else index + 1]
+            if not self.is_waiting(leader, follower):
+                self.step("heartbeat", leader)
+            self.on_link("deliver", leader, follower)
+            is_done = self.state(follower).log[: len(log)] == log
+            if is_acknowledged or not is_done:
+                self.on_link("deliver", follower, leader)
+            if is_done:
+                return
+
+    def attack_commits(self) -> None:
+        """If a node could be elected without the last committed entry, elect that node.
+
+        This is never possible in a right Raft. The move turns a wrong commit into a violation of Leader Completeness, which
+        random moves would often repair by chance.
+        """
+        index = len(self.cluster.safety.commits) - 1
+        entry = self.cluster.safety.commits[index].entry
+        servers = self.cluster.servers
+        states = {name: server.disk if self.level >= Level.CRASHES else server.state for name, server in servers.items()}
+        for candidate, state in states.items():
+            if state.has(index, entry):
+                continue
+            voters = [name for name in self.names if name != candidate and states[name].recency <= state.recency]
+            if len(voters) < len(self.names) // 2:
+                continue
+            for name in (candidate, *voters):
+                if states[name].log != self.state(name).log:
+                    self.step("restart", name)
+            for _ in range(2):
+                self.elect(candidate, voters, "reorder" if self.level >= Level.NETWORK_FAULTS else "deliver")
+            return
+
+    def check_liveness(self, cut_off: Sequence[str] = ()) -> None:
+        """End all faults, except that a minority can stay cut off. A leader must then stay, and commit a command."""
+        self._wait(lambda liveness: liveness.led_ticks > LONGEST_TIMEOUT_TICKS, cut_off)
+        if self.level >= Level.COMMANDS and self.cluster.liveness:
+            self.step("propose", self.cluster.liveness.leader, "x")
+            self._wait(lambda liveness: liveness.waited_ticks == 0, cut_off)
+
+    def _wait(self, is_done: Callable[[LivenessChecker], bool], cut_off: Sequence[str]) -> None:
+        """Let time pass as one step. The liveness checker fails the run if the condition takes too long."""
+        ticks = 0
+        while True:
+            ticks += 1
+            self.runner.apply(("pass-time", "1", *cut_off))
+            if self.runner.failure:
+                # A shrunk run has other random timeouts, and may need more time to fail.
+                self.steps.append(("pass-time", str((ticks // 50 + 2) * 50), *cut_off))
+                raise RunFailed
+            if self.cluster.liveness and is_done(self.cluster.liveness):
+                self.steps.append(("pass-time", str(ticks), *cut_off))
+                return

@@ -1,0 +1,92 @@
+"""Describes the entries, messages and events of a student's nodes, in the notation of `hraft study`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from reprlib import repr as short_repr
+
+from hraft.lab.messages import AppendEntries, AppendEntriesResponse, Entry, Message, RequestVote
+from hraft.lab.state import Event, State
+
+#: Of more entries in one line, only the first and the last are shown.
+_ENTRIES_COUNT = 6
+
+
+def word_of(entry: Entry) -> str:
+    return "noop" if entry.command is None else entry.command
+
+
+def text_of_entry(index: int, entry: Entry) -> str:
+    """Return `3.2:x` for the entry with index 3, term 2 and the command x."""
+    return f"{index}.{entry.term}:{word_of(entry)}"
+
+
+def text_of_entries(first_index: int, entries: Sequence[Entry]) -> str:
+    texts = [text_of_entry(index, entry) for index, entry in enumerate(entries, first_index)]
+    if len(texts) > _ENTRIES_COUNT:
+        texts[1:-1] = ["..."]
+    return ", ".join(texts)
+
+
+def text_of_log(state: State) -> str:
+    return f"log [{' '.join(str(entry.term) for entry in state.log[1:])}]"
+
+
+def text_of(message: Message) -> str:
+    """Return a message as one line."""
+    start = f"{type(message).__name__} term {message.term}"
+    if isinstance(message, AppendEntries):
+        entries = text_of_entries(message.prev_log_index + 1, message.entries) or "heartbeat"
+        return f"{start} after {message.prev_log_index}.{message.prev_log_term} {entries} commit {message.leader_commit}"
+    if isinstance(message, AppendEntriesResponse):
+        if message.success:
+            return f"{start} match {message.match_index}"
+        return f"{start} refused, hint {short_repr(message.match_index)}" if message.match_index else f"{start} refused"
+    if isinstance(message, RequestVote):
+        return f"{start} last {message.last_log_index}.{message.last_log_term}"
+    return f"{start} {'granted' if message.vote_granted else 'refused'}"
+
+
+def label_of(message: Message) -> str:
+    """Return the few letters that fit on the arrow of a message."""
+    if isinstance(message, AppendEntries):
+        first, last = message.prev_log_index + 1, message.prev_log_index + len(message.entries)
+        if not message.entries:
+            return "heartbeat"
+        return f"append {first}" if first == last else f"append {first}-{last}"
+    if isinstance(message, AppendEntriesResponse):
+        return "ok" if message.success else "refused"
+    if isinstance(message, RequestVote):
+        return "vote?"
+    return "yes" if message.vote_granted else "no"
+
+
+def common_length(one: Sequence[Entry], other: Sequence[Entry]) -> int:
+    """Return the first index at which two logs differ, or at which the shorter one ends."""
+    for index, (ours, theirs) in enumerate(zip(one, other, strict=False)):
+        if ours != theirs:
+            return index
+    return min(len(one), len(other))
+
+
+def changes_of(event: Event) -> Iterator[str]:
+    """Yield a line for each change of a node's state and disk."""
+    name, before, after = event.name, event.before, event.after
+    if (before.role, before.term) != (after.role, after.term):
+        yield f"{name} is a {after.role} in term {after.term}"
+    if after.vote is not None and (before.term, before.vote) != (after.term, after.vote):
+        yield f"{name} votes for {after.vote}"
+    elif after.vote is None and before.vote is not None and before.term == after.term:
+        yield f"{name} forgets its vote for {before.vote}"
+    kept_count = common_length(before.log, after.log)
+    if removed := before.log[kept_count:]:
+        yield f"{name} removes {text_of_entries(kept_count, removed)}"
+    if appended := after.log[kept_count:]:
+        yield f"{name} appends {text_of_entries(kept_count, appended)}"
+    if event.saved is not None:
+        vote = f" vote {event.saved.vote}" if event.saved.vote else ""
+        yield f"{name} saves term {event.saved.term}{vote} {text_of_log(event.saved)}"
+    if after.commit_index > before.commit_index:
+        yield f"{name} commits {after.commit_index}"
+    elif after.commit_index < before.commit_index:
+        yield f"{name} lowers its commit index to {after.commit_index}"

@@ -1,0 +1,287 @@
+"""Runs the steps of `hraft study` on a student's Raft, and describes what its nodes do."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from hraft.lab import narration
+from hraft.lab.cluster import Envelope, LabCluster
+from hraft.lab.diagnosis import Deviation, Diagnosis, deviations_in_crash
+from hraft.lab.failures import PROPERTIES, SECTIONS, Failure, Violation
+from hraft.lab.messages import Entry
+from hraft.lab.state import PLACEHOLDER, Event, State
+from hraft.lab.student_file import StudentFile, silenced
+from hraft.study.legend import MESSAGE_NOTES, TABLE_NOTES
+from hraft.study.steps import StepRunner, WrongStep, number_in, parse_voters
+
+#: A step as its words, such as ("deliver", "n1->n2").
+Step = tuple[str, ...]
+
+#: Steps that do not end a fault-free period.
+_HARMLESS_STEPS = ("pass-time", "propose", "heartbeat", "log", "help")
+#: A step describes this many events in full. Of the later events, it describes only as many again, and only those that change
+#: the state of a node.
+_EVENTS_COUNT = 16
+_TIMERS = {"on_election_timeout": "election", "on_heartbeat_timeout": "heartbeat"}
+
+
+class LabRunner(StepRunner[LabCluster]):
+    """Runs steps until `failure` is set. The cluster begins with n1, n2 and n3, which have empty logs.
+
+    The search creates the runner with `is_narrated=False`, which is several times faster. Since the search uses the same steps
+    as the student, each failure that it finds can be replayed.
+    """
+
+    NOTES = (
+        *TABLE_NOTES,
+        *MESSAGE_NOTES,
+        (r"^> (tick|pass-time)", "A tick is the unit of time. Heartbeats take 3 ticks, election timeouts 10 to 20."),
+        (r"^> entries-per-message", "The lab shortens each AppendEntries: Raft lets a leader send fewer entries."),
+        (r"^> reorder", "reorder: the newest message overtakes the others on its link, which keep waiting."),
+        (r"^> duplicate", "duplicate: the messages arrive now, and copies of them keep waiting."),
+    )
+
+    def __init__(self, file: StudentFile, is_narrated: bool = True, names: Iterable[str] = ("n1", "n2", "n3")) -> None:
+        """Start the nodes. Raises CodeError if the student's code cannot even do that."""
+        super().__init__()
+        self._file, self._is_narrated = file, is_narrated
+        self._entries_count: int | None = None
+        #: For the current step: its verb, and the numbers of its events that were described, and that were left out.
+        self._verb, self._described_count, self._omitted_count = "", 0, 0
+        #: The line that names the current event, unless the description already has it. And the lines of the last omitted event.
+        self._heading: list[str] = []
+        self._last_omitted: list[str] = []
+        self._begin({name: State() for name in names})
+
+    def _begin(self, disks: dict[str, State]) -> None:
+        cluster = LabCluster(self._file)
+        cluster.entries_count = self._entries_count
+        cluster.start_all(disks)
+        self.cluster = cluster
+        self.failure: Failure | None = None
+        self._diagnosis = Diagnosis()
+        #: The node, its term and the command of each write that has no response yet.
+        self._clients: list[tuple[str, int, str]] = []
+        #: Each warning, with the number of its step.
+        self._warnings: list[tuple[int, Deviation]] = []
+        self._listen()
+
+    def _listen(self) -> None:
+        if self._is_narrated:
+            self.cluster.before_event, self.cluster.after_event = self._announce, self._describe
+
+    def apply(self, step: Step) -> None:
+        """Run a step that the lab has generated, without parsing it. Raises WrongStep if the step is not possible now."""
+        self._run(step[0], list(step[1:]))
+
+    def waiting_clients(self) -> list[tuple[str, str]]:
+        return [(name, command) for name, _, command in self._clients]
+
+    def conclusion(self) -> list[str]:
+        """Return the report of the failure: what has happened, where the trouble began, and what to read."""
+        failure = self.failure
+        if failure is None:
+            return []
+        if isinstance(failure, Violation):
+            lines = [f"Harm: {failure}", f"{failure.property_name} means that {PROPERTIES[failure.property_name]}."]
+            section = failure.section
+        else:
+            lines = [f"Error: {failure}", *failure.lines]
+            section = ""
+        if self._warnings:
+            number, deviation = self._warnings[0]
+            lines.append(f"Look first at step {number}, where {deviation.text}.")
+            section = deviation.section
+        if section:
+            lines.append(f"Reread Section {section} of the paper, {SECTIONS[section]}: https://raft.github.io/raft.pdf")
+        return lines
+
+    def _method(self, verb: str) -> Callable[..., None]:
+        if not self._has_step(verb):
+            raise WrongStep(
+                f"`{verb}` only works with hraft's own Raft, without --with; "
+                "the lab has no snapshots, membership changes, reads or slow disks, and does not know your nextIndex"
+            )
+        return super()._method(verb)
+
+    def _run(self, verb: str, words: list[str]) -> None:
+        self._verb, self._described_count, self._omitted_count = verb, 0, 0
+        self._heading, self._last_omitted = [], []
+        if verb not in _HARMLESS_STEPS:
+            self.cluster.liveness = None
+        try:
+            self._method(verb)(*words)
+        except Failure as failure:
+            self.failure, self.cluster.harm = failure, str(failure)
+            # The event that has failed is always described.
+            if self._last_omitted:
+                self._omitted_count -= 1
+            self._tell_omitted()
+            self.told += self._last_omitted + self._heading
+        else:
+            self._tell_omitted()
+
+    def _replay(self, steps: list[str]) -> None:
+        with silenced():
+            earlier = LabRunner(self._file)
+            for step in steps:
+                earlier.play(step)
+        vars(self).update(vars(earlier), told=[], _flushed_count=0, has_table=self.has_table, on_line=self.on_line)
+        self._omitted_count = 0
+        self._listen()
+
+    # --- the steps -------------------------------------------------------------------------------
+
+    def campaign(self, node: str) -> None:
+        """Call its on_election_timeout."""
+        if self._role_of(node) == "leader":
+            raise WrongStep(f"{node} leads, and has no election timer; `heartbeat {node}` lets it send heartbeats")
+        self.cluster.call(node, "on_election_timeout")
+
+    def timeout(self, node: str) -> None:
+        """The same as `campaign`."""
+        self.campaign(node)
+
+    def heartbeat(self, node: str) -> None:
+        """Call a leader's on_heartbeat_timeout."""
+        if self._role_of(node) != "leader":
+            raise WrongStep(f"{node} does not lead, so it sends no heartbeats")
+        self.cluster.call(node, "on_heartbeat_timeout")
+
+    def settle(self, *cut_off: str) -> None:
+        """Deliver until all is quiet, without these nodes."""
+        self.cluster.pump(cut_off)
+
+    def propose(self, node: str, word: str) -> None:
+        """Call a leader's on_command with this word."""
+        if self._role_of(node) != "leader":
+            self.told.append(f"  {node} tells its client: {word} is not written, because {node} is not the leader")
+            return
+        self._clients.append((node, self.cluster.servers[node].state.term, word))
+        self.cluster.propose(node, word)
+
+    def crash(self, node: str) -> None:
+        """Stop a node at once. Only its disk remains."""
+        server = self.cluster.servers[node]
+        if self._is_narrated:
+            self.told += self._warn(deviations_in_crash(node, server.state, server.disk))
+        self.cluster.crash(node)
+        for client in [client for client in self._clients if client[0] == node]:
+            self._clients.remove(client)
+            self.told.append(f"  {node} leaves its client without an answer: {client[2]} may or may not be written")
+
+    def restart(self, node: str) -> None:
+        """Start a node from its disk, after a crash."""
+        self.crash(node)
+        self.cluster.restart(node)
+
+    def tick(self, node: str, ticks: str = "1") -> None:
+        """Let time pass for one node: 3 ticks per heartbeat."""
+        for _ in range(number_in(ticks)):
+            self.cluster.tick(node)
+
+    def pass_time(self, ticks: str, *cut_off: str) -> None:
+        """Let time pass for all, and check the liveness."""
+        for _ in range(number_in(ticks)):
+            self.cluster.pass_tick(cut_off)
+
+    def voters(self, *names: str) -> None:
+        """Begin anew with these nodes. n1:1,2,2 has a log with these terms."""
+        logs = parse_voters(names)
+        # The leader of the highest term was elected, so the nodes have reached that term.
+        term = max((terms[-1] for terms in logs.values() if terms), default=0)
+        disks = {}
+        for name, terms in logs.items():
+            disks[name] = State(term=term, log=(PLACEHOLDER, *(Entry(each, f"t{each}") for each in terms)))
+        self._begin(disks)
+
+    def entries_per_message(self, count: str) -> None:
+        """Shorten each AppendEntries that is sent from now on to this many entries. With 0, it becomes a heartbeat."""
+        self._entries_count = self.cluster.entries_count = 0 if count == "0" else number_in(count)
+
+    def _role_of(self, node: str) -> str:
+        server = self.cluster.servers[node]
+        if not server.is_up:
+            raise WrongStep(f"{node} is down; `restart {node}` starts it")
+        return server.state.role
+
+    # --- the description -------------------------------------------------------------------------
+
+    def _hand_in(self, envelope: Envelope) -> None:
+        if self._is_separated(envelope):
+            self.told.append(f"{self._text_of(envelope)} is lost in the partition")
+        elif not self.cluster.servers[envelope.to].is_up:
+            self.told.append(f"{self._text_of(envelope)} is lost, because {envelope.to} is down")
+        else:
+            self.cluster.deliver(envelope)
+
+    def _tell(self, name: str) -> None:
+        server = self.cluster.servers[name]
+        state = server.state
+        if server.is_up:
+            self.told.append(f"{name} {state.role} term {state.term} {narration.text_of_log(state)} commit {state.commit_index}")
+        else:
+            self.told.append(f"{name} is down")
+
+    def _announce(self, name: str, method: str, arguments: tuple[Any, ...]) -> None:
+        """Name an event before the student's code runs, so that its `print` and `breakpoint` appear in their place."""
+        self._heading, self._last_omitted = [], []
+        if len(arguments) == 2:
+            self._heading = [f"{arguments[0]}->{name} {narration.text_of(arguments[1])}"]
+        elif method in _TIMERS and self._verb in ("tick", "pass-time"):
+            self._heading = [f"the {_TIMERS[method]} timer of {name} fires"]
+        if self._described_count < _EVENTS_COUNT:
+            self.told += self._heading
+            self._heading = []
+        self._flush()
+
+    def _describe(self, event: Event) -> None:
+        name = event.name
+        changes = list(narration.changes_of(event))
+        if event.has_reset_timer and self._verb in ("tick", "pass-time"):
+            changes.append(f"{name} resets its election timer")
+        sent = [f"{name}->{to} {narration.text_of(message)}" for to, message in event.sent[: 2 * _EVENTS_COUNT]]
+        answers = self._answer_clients(event)
+        states = {other: server.state for other, server in self.cluster.servers.items()}
+        warnings = self._warn(self._diagnosis.deviations(event, states))
+        lines = [*self._heading, *(f"  {line}" for line in (*changes, *answers, *sent)), *warnings]
+        self._heading = []
+        limit = _EVENTS_COUNT if event.after == event.before and not warnings else 2 * _EVENTS_COUNT
+        if self._described_count < limit or answers:
+            self._tell_omitted()
+            self.told += lines
+            self._described_count += 1
+        else:
+            self._omitted_count += 1
+            self._last_omitted = lines
+
+    def _tell_omitted(self) -> None:
+        if self._omitted_count:
+            self.told.append(f"... {self._omitted_count:,} more {'event' if self._omitted_count == 1 else 'events'}")
+            self._omitted_count = 0
+
+    def _warn(self, deviations: Iterable[Deviation]) -> list[str]:
+        """Return a line for each deviation that has not been reported in this step."""
+        lines = []
+        for deviation in deviations:
+            warning = len(self.played) + 1, deviation
+            if warning not in self._warnings:
+                self._warnings.append(warning)
+                lines.append(f"Warning: {deviation.text}")
+        return lines
+
+    def _answer_clients(self, event: Event) -> list[str]:
+        """Return the responses to the clients of a node whose writes its new commits decide."""
+        answers = []
+        for entry in event.after.log[event.before.commit_index + 1 : event.after.commit_index + 1]:
+            for client in [client for client in self._clients if client[0] == event.name]:
+                name, term, command = client
+                if entry == Entry(term, command):
+                    self._clients.remove(client)
+                    answers.append(f"{name} tells its client: {command} is written")
+                    break
+                if entry.term > term:
+                    self._clients.remove(client)
+                    answers.append(f"{name} tells its client: {command} is not written, because another entry took its place")
+        return answers

@@ -1,0 +1,206 @@
+"""The kinds of runs that the search tries: random moves, and directed scenarios for bugs that need a rare order of events.
+
+A scenario only states what should happen. If the student's nodes behave differently, its remaining moves are still valid steps.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from hraft.lab.moves import Level, Run
+
+#: The random moves, each with the level from which on it occurs.
+_MOVES = {
+    **dict.fromkeys(("elect", "campaign", "ask", "heartbeat", "replicate", "deliver", "settle"), Level.ELECTIONS),
+    **dict.fromkeys(("write", "commit"), Level.COMMANDS),
+    **dict.fromkeys(("drop", "reorder", "duplicate", "cut"), Level.NETWORK_FAULTS),
+    "restart": Level.CRASHES,
+}
+
+
+def random_moves(run: Run) -> None:
+    """Make random moves. Each run favours other kinds of moves, and leaves some out, which is known as swarm testing."""
+    chance = run.chance
+    kinds = [kind for kind, level in _MOVES.items() if level <= run.level]
+    weights = [chance.choice((0, 1, 1, 4)) + (kind in ("elect", "write", "restart")) for kind in kinds]
+    _sometimes_shorten_messages(run)
+    for kind in chance.choices(kinds, weights, k=chance.randint(5, 30)):
+        _random_move(run, kind)
+        run.attack_commits()
+
+
+def _random_move(run: Run, kind: str) -> None:
+    chance = run.chance
+    name = chance.choice(run.names)
+    leaders = [each for each in run.names if run.is_leader(each)]
+    if kind == "elect":
+        # Voters at random also ask nodes that must refuse.
+        voters = run.voters_for(name) if chance.random() < 0.5 else run.others(name)[: len(run.names) // 2]
+        run.elect(name, voters, _any_verb(run))
+    elif kind == "campaign" and name not in leaders:
+        run.step("campaign", name)
+    elif kind == "restart":
+        run.step("restart", name)
+    elif kind == "settle":
+        run.step("settle")
+    elif kind == "cut":
+        run.step("settle", *run.others(name)[: len(run.names) // 2])
+    elif kind in ("ask", "deliver", "drop", "reorder", "duplicate") and run.cluster.wire:
+        envelope = chance.choice(run.cluster.wire)
+        run.on_link(_any_verb(run) if kind == "ask" else kind, envelope.sender, envelope.to)
+        if kind == "ask":
+            run.on_link("deliver", envelope.to, envelope.sender)
+    elif kind in ("heartbeat", "write", "replicate", "commit") and leaders:
+        _leader_move(run, kind, chance.choice(leaders))
+
+
+def _leader_move(run: Run, kind: str, leader: str) -> None:
+    if kind == "heartbeat":
+        run.step("heartbeat", leader)
+    elif kind == "replicate":
+        run.replicate(leader, run.others(leader)[0], is_acknowledged=run.chance.random() < 0.7)
+    else:
+        run.write(leader)
+    if kind == "commit":
+        for follower in run.others(leader)[: len(run.names) // 2]:
+            run.replicate(leader, follower)
+
+
+def _any_verb(run: Run) -> str:
+    if run.level < Level.NETWORK_FAULTS:
+        return "deliver"
+    return run.chance.choice(("deliver", "deliver", "reorder", "reorder", "duplicate"))
+
+
+def _sometimes_shorten_messages(run: Run) -> None:
+    if run.level >= Level.NETWORK_FAULTS and run.chance.random() < 0.3:
+        run.step("entries-per-message", "1")
+
+
+def _sometimes_restart(run: Run) -> None:
+    if run.level >= Level.CRASHES and run.chance.random() < 0.3:
+        run.step("restart", run.chance.choice(run.names))
+
+
+def competing_candidates(run: Run) -> None:
+    """Two or three candidates ask in the same terms, while the requests, the votes and the first heartbeats are delayed."""
+    chance = run.chance
+    candidates = chance.sample(run.names, chance.choice((2, 2, 3)))
+    for _ in range(chance.randint(1, 3)):
+        for name in candidates:
+            if not run.is_leader(name) and chance.random() < 0.85:
+                run.step("campaign", name)
+        for _ in range(chance.randint(1, 3 * len(run.names))):
+            candidate = chance.choice(candidates)
+            voter = run.others(candidate)[0]
+            run.on_link(_any_verb(run), candidate, voter)
+            if chance.random() < 0.7:
+                run.on_link(_any_verb(run), voter, candidate)
+            _sometimes_restart(run)
+
+
+def leaders_take_turns(run: Run) -> None:
+    """Each leader writes a little, and reaches only some nodes before the next one is elected. So the logs diverge."""
+    chance = run.chance
+    _sometimes_shorten_messages(run)
+    rivals = chance.sample(run.names, chance.choice((2, 2, 3)))
+    for turn in range(chance.randint(3, 5)):
+        leader = rivals[turn % len(rivals)]
+        run.elect(leader, run.voters_for(leader), _any_verb(run))
+        for _ in range(chance.randint(1, 2)):
+            run.write(leader, chance.choice((0, 1, 1, 2)))
+            for follower in run.others(leader)[: chance.choice((0, 0, 1, 1, 2))]:
+                index = chance.choice((None, None, chance.randint(0, run.state(leader).last_index)))
+                run.replicate(leader, follower, index, is_acknowledged=chance.random() < 0.7)
+                run.attack_commits()
+        if run.cluster.wire and chance.random() < 0.5:
+            _random_move(run, "ask")
+        if run.level >= Level.NETWORK_FAULTS and chance.random() < 0.3:
+            run.step("drop")
+        _sometimes_restart(run)
+        run.attack_commits()
+
+
+def figure_8(run: Run) -> None:
+    """A leader brings its entry of an earlier term to a majority, while another node has a later entry at that index."""
+    first, *middle, second = run.names
+    quorum_count = len(run.names) // 2
+    if run.level >= Level.NETWORK_FAULTS:
+        run.step("entries-per-message", "1")  # Otherwise a no-op of the later term travels with the old entry.
+    run.elect(first, middle[:quorum_count])
+    run.write(first)
+    _lose_messages(run)
+    run.elect(second, middle[-quorum_count:])
+    run.write(second)
+    _lose_messages(run)
+    run.elect(first, middle[:quorum_count])
+    for follower in middle[:quorum_count]:
+        run.replicate(first, follower, index=1)
+    run.attack_commits()
+
+
+def _lose_messages(run: Run) -> None:
+    if run.level >= Level.NETWORK_FAULTS:
+        run.step("drop")
+
+
+def old_leader_returns(run: Run) -> None:
+    """A follower acknowledges entries that the leader later loses. The same leader is elected again, and writes other entries.
+
+    The old acknowledgement arrives either in its own term, or in the new term. In neither case may it count for the new entries.
+    This needs five nodes, so that the follower can be left out of the two later elections.
+    """
+    first, follower, second, *voters = run.names
+    is_delayed = run.chance.random() < 0.5
+    run.elect(first, [second, voters[0]])
+    run.write(first, run.chance.randint(2, 3))
+    run.replicate(first, follower, is_acknowledged=not is_delayed)
+    run.elect(second, voters)
+    run.write(second)
+    for name in (second, voters[0]):
+        run.on_link("deliver", first, name)  # These entries of the first term are refused now.
+    run.replicate(second, first)
+    run.elect(first, voters)
+    run.write(first)
+    run.replicate(first, voters[0])
+    run.on_link("deliver", follower, first)
+    run.attack_commits()
+
+
+def deposed_leader_gets_heartbeats(run: Run) -> None:
+    """A node has entries that were never committed. A heartbeat then brings it a commit index that covers their indexes."""
+    first, second, *voters = run.names
+    run.elect(first, voters)
+    run.write(first, run.chance.randint(1, 2))
+    _lose_messages(run)
+    for _ in range(run.chance.randint(1, 2)):
+        # After a second election, the new leader's heartbeats begin beyond the entries that both logs have.
+        run.elect(second, voters)
+        run.write(second)
+        for follower in voters:
+            run.replicate(second, follower)
+        second, voters = voters[0], [second, *voters[1:]]
+    _lose_messages(run)
+    if run.level >= Level.NETWORK_FAULTS:
+        run.step("entries-per-message", "0")
+    run.replicate(voters[0], first)
+
+
+def new_cluster(run: Run) -> None:
+    """Do nothing, so that the check of liveness begins with new nodes."""
+
+
+def choose(number: int, level: Level) -> tuple[Callable[[Run], None], int]:
+    """Return the scenario and the number of nodes for the run with this number. The directed scenarios come early."""
+    size = 5 if number % 3 == 2 else 3
+    if number < 3:
+        return new_cluster, size
+    if level == Level.ELECTIONS:
+        return (competing_candidates if number % 2 else random_moves), size
+    if number % 100 in (10, 11):
+        return figure_8, size
+    if number % 100 in (12, 13, 14, 15):
+        return old_leader_returns, 5
+    if number % 100 in (16, 17):
+        return deposed_leader_gets_heartbeats, size
+    return (competing_candidates, random_moves, leaders_take_turns, random_moves, leaders_take_turns)[number % 5], size
