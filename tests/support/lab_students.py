@@ -5,6 +5,7 @@ from pathlib import Path
 from click.testing import CliRunner
 
 from hraft.cli.main import main
+from hraft.lab.moves import Level
 from hraft.lab.runner import LabRunner
 from hraft.lab.student_file import StudentFile
 from tests.support.paths import ROOT
@@ -12,14 +13,18 @@ from tests.support.paths import ROOT
 SOLUTION = (ROOT / "hraft" / "lab" / "solution.py").read_text("utf-8")
 STARTER = (ROOT / "hraft" / "lab" / "starter.py").read_text("utf-8")
 
-MISTAKES = (
-    *("votes-twice", "forgets-vote", "forgets-log", "any-log", "longer-log-wins", "vote-cleared-by-leader", "stale-votes-count"),
-    *("votes-counted-twice", "no-previous-term", "always-truncates", "commit-beyond-new-entries", "heartbeat-skips-check"),
-    *("stale-leader-accepted", "stale-replies-count", "match-is-own-length", "match-kept-from-earlier-term", "figure-8"),
-    *("half-is-a-majority", "leader-stays-in-later-term", "never-backs-up"),
-    *("timer-is-not-reset", "heartbeats-only-with-entries", "commit-is-not-sent", "all-are-needed", "leader-does-not-save"),
-    *("command-replaces-uncommitted", "command-appended-twice"),
-)
+#: Each mistake of lab_raft.py, with the first level on which it can do harm.
+MISTAKES = {
+    **dict.fromkeys(("votes-twice", "vote-cleared-by-leader", "stale-votes-count", "half-is-a-majority"), Level.ELECTIONS),
+    **dict.fromkeys(("leader-stays-in-later-term", "timer-is-not-reset", "heartbeats-only-with-entries"), Level.ELECTIONS),
+    **dict.fromkeys(("any-log", "longer-log-wins", "no-previous-term", "heartbeat-skips-check", "figure-8"), Level.COMMANDS),
+    **dict.fromkeys(("stale-leader-accepted", "stale-replies-count", "match-is-own-length", "never-backs-up"), Level.COMMANDS),
+    **dict.fromkeys(("match-kept-from-earlier-term", "commit-is-not-sent"), Level.COMMANDS),
+    **dict.fromkeys(("command-replaces-uncommitted", "command-appended-twice"), Level.COMMANDS),
+    **dict.fromkeys(("votes-counted-twice", "always-truncates", "commit-beyond-new-entries"), Level.NETWORK_FAULTS),
+    "all-are-needed": Level.NETWORK_FAULTS,
+    **dict.fromkeys(("forgets-vote", "forgets-log", "leader-does-not-save"), Level.CRASHES),
+}
 #: Each is right. The words of one variant are switches that are set together.
 VARIANTS = (
     *("", "no-op", "one-entry", "fast-backtracking", "pipelining", "eager one-entry", "literal-commit-rule one-entry"),

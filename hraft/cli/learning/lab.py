@@ -143,8 +143,11 @@ def _explain(file: StudentFile, path: str, stage_number: int, result: Result, ht
         say("For a picture, run the check again with --html lesson.html.")
         return
     recording = Recording(f"Stage {stage_number}: {STAGES[stage_number - 1].title}", None, "", file.name)
+    # The last step of the page has the advice as its caption.
+    advice = " ".join(line for line in runner.conclusion() if line.startswith(("Look first", "Reread")))
+    lines = [f"# {introduction}", *steps[:-1], f"# {advice}", steps[-1]]
     with silenced():
-        record_into(recording, enumerate([f"# {introduction}", *steps]), lambda: LabRunner(file), is_typed=True)
+        record_into(recording, enumerate(lines), lambda: LabRunner(file), is_typed=True)
     write_page(html, recording)
     say(f"Wrote {click.format_filename(html)}. Open it in a browser, and use the arrow keys.")
 

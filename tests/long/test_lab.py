@@ -1,0 +1,29 @@
+"""The whole default check passes right versions of Raft, and the narration has no false warning about them."""
+
+from random import Random
+
+import pytest
+
+from hraft.lab import scenarios
+from hraft.lab.moves import Level, Run
+from hraft.lab.student_file import StudentFile
+from tests.support.lab_students import SOLUTION, VARIANTS, hraft, replay, switched
+
+SOURCES = {"solution": SOLUTION, **{variant or "plain": switched(variant) for variant in VARIANTS}}
+
+
+@pytest.mark.parametrize("name", SOURCES)
+def test_a_right_raft_passes_the_default_check(tmp_path, name):
+    (tmp_path / "raft.py").write_text(SOURCES[name], "utf-8")
+    assert "No bug was found" in hraft("lab", "check", tmp_path / "raft.py")
+
+
+@pytest.mark.parametrize("name", SOURCES)
+def test_the_runs_of_a_right_raft_replay_to_the_same_state_without_warnings(name):
+    for number in range(60):
+        scenario, size = scenarios.choose(number, Level.CRASHES)
+        run = Run(StudentFile("raft.py", SOURCES[name]), size, Level.CRASHES, Random(number))
+        scenario(run)
+        runner, told = replay(SOURCES[name], ";".join(" ".join(step) for step in run.steps))
+        assert "Warning" not in told
+        assert [server.state for server in runner.cluster.servers.values()] == list(map(run.state, run.names))
