@@ -19,8 +19,10 @@ from hraft.lab.state import Event, State, check_message, read_state
 from hraft.lab.student_file import Process, StudentFile
 from hraft.study.views import EntryView, NodeView, are_separated
 
-#: More messages than these are a flood: from one call, and waiting on the wire.
-_SENT_COUNT, _WIRE_COUNT = 1000, 5000
+#: One call of a method can use `send` and `persist` this often. More is taken for an endless loop.
+_SENT_COUNT = _SAVES_COUNT = 1000
+#: More waiting messages are a flood.
+WIRE_COUNT = 5000
 
 
 @dataclass(slots=True, eq=False)
@@ -45,6 +47,7 @@ class Server:
         #: What the current call has done.
         self.sent: list[tuple[str, Message]] = []
         self.has_reset_timer = False
+        self._saves_count = 0
         #: The ticks until the election timer fires. With 0, the next tick draws a new timeout.
         self.election_ticks = 0
         self.heartbeat_ticks = 0
@@ -66,6 +69,7 @@ class Server:
 
     def run(self, method: str, arguments: tuple[Any, ...]) -> State:
         """Call a method of the node, and return the node's new state. Raises Misuse, and all that the method raises."""
+        self.has_reset_timer, self._saves_count = False, 0
         result = getattr(self.node, method)(*arguments)
         if result is not None and (type(result) in HANDLERS or isgenerator(result)):
             raise Misuse("the lab ignores what a method returns or yields; use self.send(to, message)")
@@ -81,7 +85,13 @@ class Server:
         self.sent.append((to, message))
 
     def persist(self) -> None:
-        state = read_state(self.node, self.state, self._commands)
+        self._saves_count += 1
+        if self._saves_count > _SAVES_COUNT:
+            raise Misuse(f"an endless loop has called persist() more than {_SAVES_COUNT:,} times")
+        try:
+            state = read_state(self.node, self.state, self._commands)
+        except Misuse as error:
+            raise Misuse(f"{error}. persist() has noticed this; the change was made before") from None
         self.disk = State("follower", state.term, state.vote, state.log)
 
     def reset_election_timer(self) -> None:
@@ -91,8 +101,10 @@ class Server:
 class LabCluster:
     """Calls the student's nodes, and checks the properties after each call. Each event can raise a Failure."""
 
-    def __init__(self, file: StudentFile) -> None:
+    def __init__(self, file: StudentFile, processes: dict[str, Process] | None = None) -> None:
+        """With `processes`, each node's first start reuses the process under its name there, or adds one."""
         self._file = file
+        self._processes = {} if processes is None else processes
         self.servers: dict[str, Server] = {}
         self.wire: list[Envelope] = []
         self.partitions: list[frozenset[str]] = []
@@ -117,13 +129,15 @@ class LabCluster:
         for name, disk in disks.items():
             self._commands |= Counter(entry.command for entry in disk.log if entry.command is not None)
             self.safety.check(name, State(), disk, ())
-            self._boot(name, disk)
+            if name not in self._processes:
+                self._processes[name] = Process(self._file)
+            self._boot(name, disk, self._processes[name])
         for name in disks:
             self.call(name, "on_start")
 
-    def _boot(self, name: str, disk: State) -> None:
+    def _boot(self, name: str, disk: State, process: Process) -> None:
         peers = [other for other in self._names if other != name]
-        self.servers[name] = Server(name, peers, disk, Process(self._file), self._commands)
+        self.servers[name] = Server(name, peers, disk, process, self._commands)
 
     # --- events ----------------------------------------------------------------------------------
 
@@ -131,7 +145,6 @@ class LabCluster:
         """Call a method of a node, send its messages, and check the properties."""
         server = self.servers[name]
         before, disk = server.state, server.disk
-        server.has_reset_timer = False
         self.events_count += 1
         if self.before_event:
             self.before_event(name, method, arguments)
@@ -149,8 +162,9 @@ class LabCluster:
             self.safety.check(name, before, after, ((other, each.state) for other, each in self.servers.items()))
         if self.liveness and event:
             self.liveness.check_event(event)
-        if len(self.wire) > _WIRE_COUNT:
-            raise self._flood(f"more than {_WIRE_COUNT:,} messages wait")
+        is_amplified = method in HANDLERS.values() and len(sent) > 1
+        if is_amplified and len(self.wire) > WIRE_COUNT:
+            raise self._flood(f"more than {WIRE_COUNT:,} messages wait")
 
     def _take_sent(self, server: Server) -> list[tuple[str, Message]]:
         sent, server.sent = server.sent, []
@@ -180,7 +194,7 @@ class LabCluster:
         server.is_up, server.state = False, server.disk
 
     def restart(self, name: str) -> None:
-        self._boot(name, self.servers[name].disk)
+        self._boot(name, self.servers[name].disk, Process(self._file))
         self.call(name, "on_start")
 
     def tick(self, name: str) -> None:
@@ -207,7 +221,7 @@ class LabCluster:
             return
         # Each waiting message can begin an exchange that goes back through the whole log, and forward again.
         longest = max(len(server.state.log) for server in self.servers.values())
-        limit = max(_WIRE_COUNT, 10 * longest * len(self.wire))
+        limit = max(WIRE_COUNT, 10 * longest * len(self.wire))
         for _ in range(limit):
             envelope = self.wire.pop(0)
             if self._are_connected(envelope.sender, envelope.to, cut_off):

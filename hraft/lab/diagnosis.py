@@ -75,10 +75,20 @@ class Diagnosis:
         is_granted = any(isinstance(message, RequestVoteResponse) and message.vote_granted for _, message in event.sent)
         earlier_vote = self._votes_given.get((name, request.term), candidate)
         is_up_to_date = (request.last_log_term, request.last_log_index) >= before.recency
+        own_last, their_last = f"{before.last_index}.{before.log[-1].term}", f"{request.last_log_index}.{request.last_log_term}"
         if not is_granted:
             if request.term >= before.term and earlier_vote == candidate and is_up_to_date:
-                text = f"{name} does not grant its vote, although its vote in term {request.term} is free for {candidate}"
-                yield Deviation(f"{text}, whose log is up to date", "5.2")
+                text = f"{name} does not grant its vote, although it has not voted for another node in term {request.term}"
+                if request.last_log_index < before.last_index:
+                    text += f", and {their_last} is more up to date than {own_last}: the later term wins, also in a shorter log"
+                    yield Deviation(text, "5.4.1")
+                else:
+                    yield Deviation(
+                        f"{text}, and the last entry {their_last} is at least as up to date as its own {own_last}", "5.2"
+                    )
+            if event.has_reset_timer and before.role != "leader":
+                text = f"{name} resets its election timer without granting its vote, so a hopeless candidate can delay elections"
+                yield Deviation(text, "5.2")
             return
         if request.term < before.term:
             yield Deviation(f"{name} grants a request of term {request.term}, although it is in term {before.term}", "5.1")
@@ -86,9 +96,11 @@ class Diagnosis:
         self._votes_given.setdefault((name, request.term), candidate)
         if earlier_vote != candidate:
             yield Deviation(f"{name} has already voted for {earlier_vote} in term {request.term}, and votes again", "5.2")
+        if event.after.vote != candidate:
+            yield Deviation(f"{name} grants its vote to {candidate}, but voted_for is {event.after.vote}", "5.2")
         if not is_up_to_date:
-            text = f"{name} votes for {candidate}, although its own last entry {before.last_index}.{before.log[-1].term}"
-            yield Deviation(f"{text} is more up to date than {request.last_log_index}.{request.last_log_term}", "5.4.1")
+            text = f"{name} votes for {candidate}, although its own last entry {own_last} is more up to date than {their_last}"
+            yield Deviation(text, "5.4.1")
 
     def _of_count(self, event: Event, nodes_count: int) -> Iterator[Deviation]:
         name, before, after = event.name, event.before, event.after
@@ -123,6 +135,8 @@ def _of_terms(event: Event) -> Iterator[Deviation]:
         yield Deviation(f"{name} gets a message of the later term {term}, but stays in term {after.term}", "5.1")
     elif term > before.term and after.role != "follower":
         yield Deviation(f"{name} gets a message of the later term {term}, but does not become a follower", "5.1")
+    elif term > before.term and after.vote not in (None, event.arguments[0] if event.method == "on_request_vote" else None):
+        yield Deviation(f"{name} enters term {after.term}, but does not set voted_for to None", "5.1")
     elif term < before.term and after != before:
         yield Deviation(f"{name} acts on a message of term {term}, although it is in term {before.term}", "5.1")
     elif after.term == before.term and before.vote is not None and after.vote is None:
@@ -187,6 +201,8 @@ def _of_append(event: Event, leader: str, request: AppendEntries) -> Iterator[De
     if after.commit_index > max(before.commit_index, allowed):
         text = f"{name} commits {after.commit_index}, but the leader's commit is {request.leader_commit}"
         yield Deviation(f"{text}, and the message shows a match only up to index {last_new}", "5.3")
+    elif after.commit_index < before.commit_index:
+        yield Deviation(f"{name} lowers its commit index, which should only rise", "5.3")
     elif after.commit_index < allowed:
         yield Deviation(f"{name} does not raise its commit index to {allowed}", "5.3")
 

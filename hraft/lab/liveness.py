@@ -17,8 +17,8 @@ HEARTBEAT_TICKS = 3
 SHORTEST_TIMEOUT_TICKS, LONGEST_TIMEOUT_TICKS = 10, 20
 #: After two heartbeat intervals, each node has heard from a new leader, and has no reason for an election.
 _ESTABLISHED_TICKS = 2 * HEARTBEAT_TICKS + 1
-#: About 25 rounds of elections. In a right cluster, each round fails with a probability of less than one half.
-_ELECTION_DEADLINE_TICKS = 300
+#: About 50 rounds of elections. A right cluster rarely needs more than a few, even if only one node can win.
+_ELECTION_DEADLINE_TICKS = 600
 
 
 class LivenessChecker:
@@ -92,10 +92,14 @@ class LivenessChecker:
         if self.leader in lacking:
             cause = f"its log has no entry of term {self._term} with that command"
         elif lacking:
-            cause = f"the entry has not reached the log of {', '.join(lacking)}"
+            cause = (
+                f"the entry is missing in the log of {', '.join(lacking)}; "
+                "the leader must send it again until it is acknowledged, and go back after each refusal"
+            )
         else:
             cause = f"{name} has not committed it, although all connected nodes have the entry"
-        raise Violation(f"the leader {self.leader} got {command} {self.waited_ticks} ticks ago, but {cause}", "Liveness", "5.3")
+        text = f"{self.waited_ticks} ticks have passed since the leader {self.leader} got the command {command}, but {cause}"
+        raise Violation(text, "Liveness", "5.3")
 
     def _committed_by(self, state: State) -> Counter[str]:
         committed = state.log[: state.commit_index + 1]

@@ -7,13 +7,15 @@ states far more often than random single messages do, because few random message
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from enum import IntEnum
 from random import Random
 
 from hraft.lab.liveness import LONGEST_TIMEOUT_TICKS, LivenessChecker
 from hraft.lab.runner import LabRunner, Step
 from hraft.lab.state import State
-from hraft.lab.student_file import StudentFile
+from hraft.lab.student_file import Process, StudentFile
+from hraft.study.steps import WrongStep
 
 #: The commands of a run. Their number limits the length of the logs.
 _COMMANDS = "abcdefghijkl"
@@ -38,17 +40,21 @@ class RunFailed(Exception):
 class Run:
     """A cluster, and the steps that it has run. Each method raises RunFailed when the student's code fails."""
 
-    def __init__(self, file: StudentFile, size: int, level: Level, chance: Random) -> None:
+    def __init__(
+        self, file: StudentFile, size: int, level: Level, chance: Random, processes: dict[str, Process] | None = None
+    ) -> None:
         self.names = [f"n{number}" for number in range(1, size + 1)]
         self.level, self.chance = level, chance
-        self.runner = LabRunner(file, is_narrated=False, names=self.names)
+        self.runner = LabRunner(file, is_narrated=False, names=self.names, processes=processes)
         self.cluster = self.runner.cluster
         self.steps: list[Step] = [] if size == 3 else [("voters", *self.names)]
         self._commands = iter(_COMMANDS)
 
     def step(self, *words: str) -> None:
-        self.steps.append(words)
-        self.runner.apply(words)
+        """Run a step. It is skipped if it is not possible now, like the campaign of a leader."""
+        with suppress(WrongStep):
+            self.runner.apply(words)
+            self.steps.append(words)
         if self.runner.failure:
             raise RunFailed
 

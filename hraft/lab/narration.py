@@ -75,7 +75,8 @@ def changes_of(event: Event) -> Iterator[str]:
     if (before.role, before.term) != (after.role, after.term):
         yield f"{name} is a {after.role} in term {after.term}"
     if after.vote is not None and (before.term, before.vote) != (after.term, after.vote):
-        yield f"{name} votes for {after.vote}"
+        is_kept = before.vote == after.vote != name and event.arguments[:1] != (after.vote,)
+        yield f"{name} keeps voted_for {after.vote}" if is_kept else f"{name} votes for {after.vote}"
     elif after.vote is None and before.vote is not None and before.term == after.term:
         yield f"{name} forgets its vote for {before.vote}"
     kept_count = common_length(before.log, after.log)

@@ -6,12 +6,12 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from hraft.lab import narration
-from hraft.lab.cluster import Envelope, LabCluster
+from hraft.lab.cluster import WIRE_COUNT, Envelope, LabCluster
 from hraft.lab.diagnosis import Deviation, Diagnosis, deviations_in_crash
 from hraft.lab.failures import PROPERTIES, SECTIONS, Failure, Violation
 from hraft.lab.messages import Entry
 from hraft.lab.state import PLACEHOLDER, Event, State
-from hraft.lab.student_file import StudentFile, silenced
+from hraft.lab.student_file import Process, StudentFile, silenced
 from hraft.study.legend import MESSAGE_NOTES, TABLE_NOTES
 from hraft.study.steps import StepRunner, WrongStep, number_in, parse_voters
 
@@ -23,6 +23,8 @@ _HARMLESS_STEPS = ("pass-time", "propose", "heartbeat", "log", "help")
 #: A step describes this many events in full. Of the later events, it describes only as many again, and only those that change
 #: the state of a node.
 _EVENTS_COUNT = 16
+#: Further warnings in one step are mostly consequences of the first ones.
+_WARNINGS_COUNT = 3
 _TIMERS = {"on_election_timeout": "election", "on_heartbeat_timeout": "heartbeat"}
 
 
@@ -42,7 +44,13 @@ class LabRunner(StepRunner[LabCluster]):
         (r"^> duplicate", "duplicate: the messages arrive now, and copies of them keep waiting."),
     )
 
-    def __init__(self, file: StudentFile, is_narrated: bool = True, names: Iterable[str] = ("n1", "n2", "n3")) -> None:
+    def __init__(
+        self,
+        file: StudentFile,
+        is_narrated: bool = True,
+        names: Iterable[str] = ("n1", "n2", "n3"),
+        processes: dict[str, Process] | None = None,
+    ) -> None:
         """Start the nodes. Raises CodeError if the student's code cannot even do that."""
         super().__init__()
         self._file, self._is_narrated = file, is_narrated
@@ -52,10 +60,10 @@ class LabRunner(StepRunner[LabCluster]):
         #: The line that names the current event, unless the description already has it. And the lines of the last omitted event.
         self._heading: list[str] = []
         self._last_omitted: list[str] = []
-        self._begin({name: State() for name in names})
+        self._begin({name: State() for name in names}, processes)
 
-    def _begin(self, disks: dict[str, State]) -> None:
-        cluster = LabCluster(self._file)
+    def _begin(self, disks: dict[str, State], processes: dict[str, Process] | None = None) -> None:
+        cluster = LabCluster(self._file, processes)
         cluster.entries_count = self._entries_count
         cluster.start_all(disks)
         self.cluster = cluster
@@ -91,7 +99,7 @@ class LabRunner(StepRunner[LabCluster]):
             section = ""
         if self._warnings:
             number, deviation = self._warnings[0]
-            lines.append(f"Look first at step {number}, where {deviation.text}.")
+            lines.append(f"Look first at the first warning, in step {number}: {deviation.text}.")
             section = deviation.section
         if section:
             lines.append(f"Reread Section {section} of the paper, {SECTIONS[section]}: https://raft.github.io/raft.pdf")
@@ -151,6 +159,7 @@ class LabRunner(StepRunner[LabCluster]):
 
     def settle(self, *cut_off: str) -> None:
         """Deliver until all is quiet, without these nodes."""
+        self._check_progress_is_possible()
         self.cluster.pump(cut_off)
 
     def propose(self, node: str, word: str) -> None:
@@ -178,11 +187,14 @@ class LabRunner(StepRunner[LabCluster]):
 
     def tick(self, node: str, ticks: str = "1") -> None:
         """Let time pass for one node: 3 ticks per heartbeat."""
+        if len(self.cluster.wire) > WIRE_COUNT // 5:
+            raise WrongStep("too many messages wait; `deliver` or `drop` them first")
         for _ in range(number_in(ticks)):
             self.cluster.tick(node)
 
     def pass_time(self, ticks: str, *cut_off: str) -> None:
         """Let time pass for all, and check the liveness."""
+        self._check_progress_is_possible()
         for _ in range(number_in(ticks)):
             self.cluster.pass_tick(cut_off)
 
@@ -199,6 +211,10 @@ class LabRunner(StepRunner[LabCluster]):
     def entries_per_message(self, count: str) -> None:
         """Shorten each AppendEntries that is sent from now on to this many entries. With 0, it becomes a heartbeat."""
         self._entries_count = self.cluster.entries_count = 0 if count == "0" else number_in(count)
+
+    def _check_progress_is_possible(self) -> None:
+        if self.cluster.entries_count == 0:
+            raise WrongStep("after `entries-per-message 0`, no entry can arrive; first allow some with `entries-per-message 100`")
 
     def _role_of(self, node: str) -> str:
         server = self.cluster.servers[node]
@@ -239,7 +255,7 @@ class LabRunner(StepRunner[LabCluster]):
     def _describe(self, event: Event) -> None:
         name = event.name
         changes = list(narration.changes_of(event))
-        if event.has_reset_timer and self._verb in ("tick", "pass-time"):
+        if event.has_reset_timer:
             changes.append(f"{name} resets its election timer")
         sent = [f"{name}->{to} {narration.text_of(message)}" for to, message in event.sent[: 2 * _EVENTS_COUNT]]
         answers = self._answer_clients(event)
@@ -262,12 +278,13 @@ class LabRunner(StepRunner[LabCluster]):
             self._omitted_count = 0
 
     def _warn(self, deviations: Iterable[Deviation]) -> list[str]:
-        """Return a line for each deviation that has not been reported in this step."""
+        """Return a line for each deviation that has not been reported in this step, up to a limit for the step."""
         lines = []
         for deviation in deviations:
-            warning = len(self.played) + 1, deviation
-            if warning not in self._warnings:
-                self._warnings.append(warning)
+            number = len(self.played) + 1
+            reported = [earlier for earlier_number, earlier in self._warnings if earlier_number == number]
+            if deviation not in reported and len(reported) < _WARNINGS_COUNT:
+                self._warnings.append((number, deviation))
                 lines.append(f"Warning: {deviation.text}")
         return lines
 

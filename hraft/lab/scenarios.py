@@ -37,7 +37,7 @@ def _random_move(run: Run, kind: str) -> None:
         # Voters at random also ask nodes that must refuse.
         voters = run.voters_for(name) if chance.random() < 0.5 else run.others(name)[: len(run.names) // 2]
         run.elect(name, voters, _any_verb(run))
-    elif kind == "campaign" and name not in leaders:
+    elif kind == "campaign":
         run.step("campaign", name)
     elif kind == "restart":
         run.step("restart", name)
@@ -88,7 +88,7 @@ def competing_candidates(run: Run) -> None:
     candidates = chance.sample(run.names, chance.choice((2, 2, 3)))
     for _ in range(chance.randint(1, 3)):
         for name in candidates:
-            if not run.is_leader(name) and chance.random() < 0.85:
+            if chance.random() < 0.85:
                 run.step("campaign", name)
         for _ in range(chance.randint(1, 3 * len(run.names))):
             candidate = chance.choice(candidates)
@@ -118,6 +118,32 @@ def leaders_take_turns(run: Run) -> None:
         if run.level >= Level.NETWORK_FAULTS and chance.random() < 0.3:
             run.step("drop")
         _sometimes_restart(run)
+        run.attack_commits()
+
+
+def new_leader_repairs_a_log(run: Run) -> None:
+    """A new leader finds a follower with conflicting entries, while its requests are lost and its responses are late."""
+    chance = run.chance
+    first, second, *voters = run.names
+    run.elect(first, voters)
+    run.write(first, chance.randint(1, 3))
+    _lose_messages(run)
+    run.elect(second, voters)
+    for voter in voters:
+        run.on_link("deliver", second, voter)  # The response to this first heartbeat can arrive much later.
+    for _ in range(chance.randint(4, 12)):
+        follower = chance.choice((first, first, chance.choice(voters)))
+        kind = chance.choice(("write", "write and lose", "request", "round trip", "late response"))
+        if kind.startswith("write"):
+            run.write(second, chance.randint(1, 2))
+        if kind == "write and lose" and run.level >= Level.NETWORK_FAULTS:
+            run.on_link("drop", second, follower)
+        if kind in ("request", "round trip"):
+            run.on_link(_any_verb(run), second, follower)
+        if kind == "round trip":
+            run.on_link(_any_verb(run), follower, second)
+        if kind == "late response":
+            run.on_link(_any_verb(run), chance.choice((first, *voters)), second)
         run.attack_commits()
 
 
@@ -186,6 +212,38 @@ def deposed_leader_gets_heartbeats(run: Run) -> None:
     run.replicate(voters[0], first)
 
 
+def voters_restart(run: Run) -> None:
+    """Two candidates ask in the same term. One wins, and nodes restart before the requests of the other one arrive."""
+    chance = run.chance
+    for _ in range(chance.randint(0, 2)):
+        run.step("campaign", chance.choice(run.names))
+        run.step("settle")
+    followers = [name for name in run.names if not run.is_leader(name)]
+    if len(followers) < 2:
+        return
+    first, second = chance.sample(followers, 2)
+    run.step("campaign", second)
+    run.elect(first, [name for name in run.others(first) if name != second][: len(run.names) // 2])
+    for voter in run.others(second):
+        run.step("restart", voter)
+        run.on_link("deliver", second, voter)
+        run.on_link("reorder", voter, second)  # The vote overtakes the heartbeats of the first winner.
+
+
+def longest_log_is_stale(run: Run) -> None:
+    """The leader is cut off. The remaining majority includes a node whose log is the longest, but of an earlier term."""
+    first, second, *voters = run.names
+    run.elect(first, voters)
+    run.write(first, 3)
+    _lose_messages(run)
+    run.elect(second, voters)
+    run.write(second)
+    for follower in voters:
+        run.replicate(second, follower)
+    _lose_messages(run)
+    run.check_liveness([second, *voters][: len(run.names) // 2])
+
+
 def new_cluster(run: Run) -> None:
     """Do nothing, so that the check of liveness begins with new nodes."""
 
@@ -203,4 +261,9 @@ def choose(number: int, level: Level) -> tuple[Callable[[Run], None], int]:
         return old_leader_returns, 5
     if number % 100 in (16, 17):
         return deposed_leader_gets_heartbeats, size
-    return (competing_candidates, random_moves, leaders_take_turns, random_moves, leaders_take_turns)[number % 5], size
+    if number % 100 == 18 and level >= Level.NETWORK_FAULTS:
+        return longest_log_is_stale, size
+    if number % 100 in (19, 20, 21, 22) and level >= Level.CRASHES:
+        return voters_restart, size
+    mixture = (competing_candidates, *(random_moves, leaders_take_turns, new_leader_repairs_a_log) * 2)
+    return mixture[number % len(mixture)], size

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from random import Random
 from typing import NamedTuple
 
 from hraft.lab import scenarios
-from hraft.lab.failures import Failure
+from hraft.lab.failures import CodeError, Failure
 from hraft.lab.moves import Level, Run, RunFailed
 from hraft.lab.runner import Step
 from hraft.lab.shrinking import Shrinker
-from hraft.lab.student_file import StudentFile, silenced
+from hraft.lab.student_file import Process, StudentFile, silenced
 
 DEFAULT_RUNS_COUNT = 1500
 #: After a failure, the search goes on for some runs, because another failure may shrink further. It stops if the steps are few.
@@ -55,9 +56,10 @@ def search(file: StudentFile, level: Level, runs_count: int, seed: int, on_run: 
     Raises CodeError if the nodes cannot start. The same arguments give the same result on each machine.
     """
     result = Result()
+    processes: dict[str, Process] = {}
     while result.runs_count < runs_count:
         with silenced():
-            run = _try_run(file, level, seed, result.runs_count)
+            run = _try_with_shared_processes(file, level, seed, result.runs_count, processes)
         result.runs_count += 1
         result.events_count += run.cluster.events_count
         if run.runner.failure:
@@ -69,10 +71,23 @@ def search(file: StudentFile, level: Level, runs_count: int, seed: int, on_run: 
     return result
 
 
-def _try_run(file: StudentFile, level: Level, seed: int, number: int) -> Run:
+def _try_with_shared_processes(file: StudentFile, level: Level, seed: int, number: int, processes: dict[str, Process]) -> Run:
+    """Try a run with the processes of earlier runs, because executing a file with a dataclass takes longer than a whole run.
+
+    A failure could then come from a global variable of an earlier run. So it only counts if new processes repeat it.
+    """
+    with suppress(CodeError):
+        run = _try_run(file, level, seed, number, processes)
+        if run.runner.failure is None:
+            return run
+    processes.clear()
+    return _try_run(file, level, seed, number)
+
+
+def _try_run(file: StudentFile, level: Level, seed: int, number: int, processes: dict[str, Process] | None = None) -> Run:
     chance = Random(f"{seed} {level.value} {number}")
     scenario, size = scenarios.choose(number, level)
-    run = Run(file, size, level, chance)
+    run = Run(file, size, level, chance, processes)
     try:
         scenario(run)
         can_replicate = run.cluster.entries_count != 0

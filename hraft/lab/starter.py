@@ -42,7 +42,10 @@ from hraft.lab import AppendEntries, AppendEntriesResponse, Entry, Node, Request
 
 
 class Raft(Node):
-    """One node. Stage 1 of the check needs only elections and empty heartbeats. Stage 2 adds the log."""
+    """One node. Stage 1 of the check needs only elections and empty heartbeats. Stage 2 adds the log.
+
+    If your new leader appends a no-op entry, stage 1 already tests your replication, so add that later.
+    """
 
     def on_start(self) -> None:
         """Set up your own attributes. This replaces __init__, and runs again after each crash.

@@ -24,8 +24,8 @@ _ITERATIONS_COUNT = 100_000
 #: The global function that each loop of the student's code calls. The underscores at the end prevent name mangling in classes.
 _COUNTER = "__count_iteration__"
 _MODULE = "raft_of_student"
-#: Functions that wait or start threads, which would make a check hang.
-_REFUSED_CALLS = ("sleep", "Thread", "Timer")
+#: Modules whose functions wait or start threads, which would make a check hang.
+_REFUSED_MODULES = ("threading", "asyncio")
 #: A report quotes only the innermost calls, which matters for an endless recursion.
 _FRAMES_COUNT = 5
 
@@ -75,13 +75,14 @@ class StudentFile:
         for node in ast.walk(tree):
             if isinstance(node, ast.AsyncFunctionDef):
                 raise CodeError("the lab calls plain functions; remove `async`", self._quote(node.lineno))
-            if isinstance(node, ast.Call):
-                name = getattr(node.func, "attr", None) or getattr(node.func, "id", None)
-                if name in _REFUSED_CALLS:
-                    raise CodeError(
-                        f"remove the call of {name}(): a method must return without waiting, and the lab runs the timers",
-                        self._quote(node.lineno),
-                    )
+            if isinstance(node, ast.Call) and ast.unparse(node.func).rpartition(".")[2] == "sleep":
+                text = "remove the call of sleep(): a method must return without waiting, and the lab runs the timers"
+                raise CodeError(text, self._quote(node.lineno))
+            if isinstance(node, ast.Import | ast.ImportFrom):
+                for name in (getattr(node, "module", None), *(alias.name for alias in node.names)):
+                    if name in _REFUSED_MODULES:
+                        text = f"remove the import of {name}: the lab calls one method at a time, and runs the timers"
+                        raise CodeError(text, self._quote(node.lineno))
 
 
 class Process:
@@ -108,6 +109,8 @@ class Process:
         except (KeyboardInterrupt, BdbQuit, BrokenPipeError):
             raise
         except BaseException as error:
+            if isinstance(error, SystemExit) and _is_from_debugger(error):
+                raise BdbQuit from None  # Since Python 3.14, the debugger's `quit` exits instead of raising BdbQuit.
             failure = error
         if length_hint(budget) == 0:
             text = f"{'.'.join(place)} has an endless loop; the lab has stopped it after {_ITERATIONS_COUNT:,} iterations"
@@ -119,6 +122,10 @@ class Process:
             description = "".join(traceback.format_exception_only(failure)).strip()
             text = f"{'.'.join(place)} raised {description:.500}"
         raise CodeError(text, self._file.lines_of(failure) if failure else [])
+
+
+def _is_from_debugger(error: BaseException) -> bool:
+    return any(frame.f_globals.get("__name__") == "pdb" for frame, _ in traceback.walk_tb(error.__traceback__))
 
 
 @contextmanager

@@ -80,9 +80,14 @@ def test_an_error_in_the_code_exits_with_1(file, line):
 
 
 def test_a_failure_that_does_not_repeat_is_reported_as_such(file):
-    once = "        if not __import__('os').path.exists('flag'): open('flag', 'w').close(); 1 / 0\n"
-    file.write_text(solution_with(COMMAND, COMMAND + once))
+    fail_twice = "        with open('calls', 'a') as calls: calls.write('x'); assert calls.tell() > 2\n"
+    file.write_text(solution_with(COMMAND, COMMAND + fail_twice))
     assert "must behave the same each time" in hraft("lab", "check", file, "--runs", 1, code=1)
+
+
+def test_a_class_attribute_of_an_earlier_run_causes_no_failure(file):
+    file.write_text(SOLUTION + "\n    starts = []\n    def __init__(self): self.starts.append(1); assert self.starts == [1]\n")
+    assert "No bug was found" in hraft("lab", "check", file, "--runs", 3)
 
 
 def test_the_page_never_replaces_the_students_file(file):

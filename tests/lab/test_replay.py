@@ -1,5 +1,7 @@
 """Steps on a student's Raft: the properties, the timers, the disk, and the reports of errors in the student's code."""
 
+from bdb import BdbQuit
+
 import pytest
 
 from hraft.lab import AppendEntries, Entry
@@ -34,7 +36,7 @@ APPEND = "        self.log.append(Entry(self.current_term, command))\n"
         ("timer-is-not-reset", "pass-time 60", "Liveness", ""),
         ("heartbeats-only-with-entries", "pass-time 60", "Liveness", ""),
         ("commit-is-not-sent", ELECTED + "propose n1 a; pass-time 60", "Liveness", ""),
-        ("all-are-needed", "crash n3; pass-time 300", "Liveness", "stays a candidate"),
+        ("all-are-needed", "crash n3; pass-time 600", "Liveness", "stays a candidate"),
     ],
 )
 def test_only_the_mistake_violates_the_property(mistake, steps, property_name, warning):
@@ -52,8 +54,22 @@ def test_a_leader_that_was_elected_before_a_commit_must_have_the_entry():
     assert replay(switched("any-log"), steps)[0].failure.property_name == "Leader Completeness"
 
 
+def test_two_commands_with_one_index_and_term_violate_log_matching():
+    source = solution_with("self.log.append(entry)", "self.log.append(Entry(entry.term, None))")
+    assert "stood for 1.1:a (Log Matching)" in replay(source, ELECTED + "propose n1 a; settle")[0].harm
+
+
+def test_two_committed_entries_at_one_index_violate_state_machine_safety():
+    steps = ELECTED + "propose n1 a; drop; campaign n2; settle n1; propose n2 b; settle n1; entries-per-message 0; heartbeat n2"
+    assert (
+        "but n1 commits 1.1:a (State Machine Safety)"
+        in replay(switched("commit-beyond-new-entries"), steps + "; deliver")[0].harm
+    )
+    assert replay(switched(""), steps + "; deliver")[0].harm is None
+
+
 def test_a_minority_need_not_make_progress():
-    runner, told = replay(SOLUTION, ELECTED + "crash n2; propose n1 a; pass-time 350 n3")
+    runner, told = replay(SOLUTION, ELECTED + "crash n2; propose n1 a; pass-time 650 n3")
     assert runner.failure is None
     assert "is written" not in told
 
@@ -87,7 +103,7 @@ def test_undo_takes_back_a_failure():
     runner, _ = replay(switched("votes-twice"), "campaign n1; campaign n2; deliver n3; deliver n3->n1; deliver n3->n2")
     runner.play("undo")
     assert runner.harm is None
-    assert runner.play("deliver n3->n2")[-2].startswith("Look first at step 3")
+    assert runner.play("deliver n3->n2")[-2].startswith("Look first at the first warning, in step 3")
 
 
 @pytest.mark.parametrize("step", ["snapshot n1", "add n1 n4", "remove n1 n2", "empty n4", "read n1 1", "help transfer"])
@@ -110,6 +126,7 @@ def test_steps_beyond_figure_2_are_refused(step):
             "endless loop",
             False,
         ),
+        ("while True: self.log.append(Entry(1, None)); self.persist()", "endless loop", True),
         ("while True: self.replicate_to_all()", "a flood of messages", True),
         ("self.send('n2', 'hello')", "send() takes a message", True),
         ("self.send(self.name, RequestVote(1, 0, 0))", "name of another node (n2, n3)", True),
@@ -138,6 +155,33 @@ def test_an_error_has_a_clear_message_with_only_the_students_lines(line, message
     assert f"    {line}" in quoted or not is_quoted
 
 
+@pytest.mark.parametrize("steps", ["entries-per-message 0; settle", "entries-per-message 0; pass-time 99", "tick n1 1000; " * 9])
+def test_typed_steps_that_would_fail_a_right_raft_are_refused(steps):
+    with pytest.raises(WrongStep, match="first"):
+        replay(SOLUTION, ELECTED + "propose n1 a; " + steps)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "warning"),
+    [
+        ("self.voted_for = None", "pass", "n3 enters term 2, but does not set voted_for to None"),
+        ("self.voted_for = sender", "self.votedFor = sender", "n2 grants its vote to n1, but voted_for is None"),
+    ],
+)
+def test_the_first_warning_names_the_slip(old, new, warning):
+    _, told = replay(solution_with(old, new), ELECTED + "campaign n2; deliver n3")
+    assert told.partition("Warning: ")[2].startswith(warning)
+
+
+def test_leaving_the_debugger_is_no_error_of_the_student(monkeypatch):
+    def quit_like_python_3_14():
+        exec("raise SystemExit(1)", {"__name__": "pdb"})
+
+    monkeypatch.setattr("sys.breakpointhook", quit_like_python_3_14)
+    with pytest.raises(BdbQuit):
+        replay(solution_with(APPEND, "        breakpoint()\n"), ELECTED + "propose n1 a")
+
+
 def test_endless_retries_are_a_flood():
     source = solution_with("max(self.next_index[sender] - 1, self.match_index[sender] + 1)", "self.next_index[sender]")
     runner, told = replay(source, "voters n1:1 n2 n3; campaign n1; settle")
@@ -156,8 +200,9 @@ def test_endless_retries_are_a_flood():
         ("while True: pass", "endless loop"),
         (solution_with(APPEND, "        __import__('time').sleep(1)\n"), "remove the call of sleep"),
         (solution_with("def on_command", "async def on_command"), "remove `async`"),
+        ("from threading import Lock", "remove the import of threading"),
     ],
-    ids=range(8),
+    ids=range(9),
 )
 def test_a_file_that_cannot_be_loaded(source, message):
     with pytest.raises(CodeError, match=message):

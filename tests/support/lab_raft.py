@@ -35,7 +35,8 @@ class Raft(Node):
     def on_election_timeout(self):
         self.current_term += 1
         self.role, self.voted_for, self.votes = "candidate", self.name, [self.name]
-        self.persist()
+        if "candidate-does-not-save" not in SWITCHES:
+            self.persist()
         for peer in self.peers:
             self.send(peer, RequestVote(self.current_term, len(self.log) - 1, self.log[-1].term))
 
@@ -71,6 +72,8 @@ class Raft(Node):
         is_up_to_date = (message.last_log_term, message.last_log_index) >= (self.log[-1].term, len(self.log) - 1)
         if "longer-log-wins" in SWITCHES:
             is_up_to_date = message.last_log_index >= len(self.log) - 1
+        if "log-must-be-later-and-longer" in SWITCHES:
+            is_up_to_date = is_up_to_date and message.last_log_index >= len(self.log) - 1
         is_granted = message.term == self.current_term and is_free and (is_up_to_date or "any-log" in SWITCHES)
         if is_granted:
             self.voted_for = sender

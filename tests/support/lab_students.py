@@ -22,8 +22,8 @@ MISTAKES = {
     **dict.fromkeys(("match-kept-from-earlier-term", "commit-is-not-sent"), Level.COMMANDS),
     **dict.fromkeys(("command-replaces-uncommitted", "command-appended-twice"), Level.COMMANDS),
     **dict.fromkeys(("votes-counted-twice", "always-truncates", "commit-beyond-new-entries"), Level.NETWORK_FAULTS),
-    "all-are-needed": Level.NETWORK_FAULTS,
-    **dict.fromkeys(("forgets-vote", "forgets-log", "leader-does-not-save"), Level.CRASHES),
+    **dict.fromkeys(("all-are-needed", "log-must-be-later-and-longer"), Level.NETWORK_FAULTS),
+    **dict.fromkeys(("forgets-vote", "forgets-log", "leader-does-not-save", "candidate-does-not-save"), Level.CRASHES),
 }
 #: Each is right. The words of one variant are switches that are set together.
 VARIANTS = (

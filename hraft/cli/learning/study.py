@@ -81,7 +81,7 @@ def _run_story(story: str, without: str | None, student_path: str | None, html: 
         play(runner, lines, without, is_terminal=sys.stdin.isatty() and (is_typed or sys.stdout.isatty()), is_typed=is_typed)
         return runner
 
-    def record(lines: Iterable[tuple[int, str]]) -> StepRunner[Any]:
+    def record_page(lines: Iterable[tuple[int, str]]) -> StepRunner[Any]:
         title = "Your steps" if story == "-" else os.path.basename(click.format_filename(story))
         recording = Recording(printable(title), without, RULES[without].absence if without else "", student_name)
         try:
@@ -94,9 +94,9 @@ def _run_story(story: str, without: str | None, student_path: str | None, html: 
         return runner
 
     if is_typed:
-        record([])  # A wrong path must be reported before the student has typed anything.
+        record_page([])  # A wrong path must be reported before the student has typed anything.
         lines = _play_and_keep(new_runner(), lines, without)
-    runner = record(lines)
+    runner = record_page(lines)
     say(f"Wrote {click.format_filename(html)}. Open it in a browser, and use the arrow keys.")
     return runner
 
