@@ -37,9 +37,9 @@ def lab() -> None:
 @click.argument("file")
 @click.option("--solved", is_flag=True, help="Write a complete Raft instead of empty methods.")
 def new(file: str, solved: bool) -> None:
-    """Write a starter file: Figure 2 of the Raft paper as a class with empty methods.
+    """Write a starter file for your own Raft.
 
-    An existing FILE is never overwritten.
+    The file has Figure 2 of the Raft paper as a class with empty methods. An existing FILE is never overwritten.
     """
     source = (files("hraft.lab") / ("solution.py" if solved else "starter.py")).read_bytes()
     try:
