@@ -115,7 +115,10 @@ class QuotaExceeded(ProposalDropped):
 
 
 class OutcomeUnknown(RequestFailed):
-    """The proposal may have been applied, or may still be applied later. Retry only if applying it twice is harmless."""
+    """The proposal may have been applied, or may still be applied later. Retry only if applying it twice is harmless.
+
+    A client raises a subclass of this class that also derives from ClientError, so `except ClientError` catches it, too.
+    """
 
     code = "outcome_unknown"
     status = 503

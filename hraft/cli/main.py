@@ -202,8 +202,11 @@ def _with_advice(error: click.NoSuchOption) -> click.NoSuchOption:
     arguments = [] if error.ctx is None else [each for each in error.ctx.command.params if isinstance(each, click.Argument)]
     if error.ctx is None or not arguments or error.possibilities:
         return error
-    if (error.ctx.command.name, error.option_name) == ("get", "--prefix"):  # As in etcdctl.
-        message = f"{error.message.rstrip('.')}; `hraft ls PREFIX` prints the keys with a prefix"
+    if error.option_name == "--prefix" and error.ctx.command.name in ("get", "ls", "du"):  # etcdctl and `del` have this option.
+        advice = "`hraft ls PREFIX` prints the keys with a prefix"
+        if error.ctx.command.name == "du":
+            advice = "write `hraft du PREFIX`"
+        message = f"{error.message.rstrip('.')}; {advice}"
         return click.NoSuchOption(error.option_name, message, ctx=error.ctx)
     example = " ".join((error.ctx.command_path, "--", *(each.make_metavar(error.ctx) for each in arguments)))
     message = f"{error.message.rstrip('.')}; write -- before arguments that begin with -, for example: {example}"

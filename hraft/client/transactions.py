@@ -8,11 +8,13 @@
 
 from __future__ import annotations
 
+import re
+import warnings
 from collections.abc import Sequence
 from datetime import timedelta
 from math import ceil, isfinite
 from operator import index
-from typing import Generic, Literal, NoReturn, SupportsIndex, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Generic, Literal, NoReturn, SupportsIndex, TypeAlias, TypeVar
 
 from msgspec import Struct
 
@@ -21,6 +23,12 @@ Relation: TypeAlias = Literal["=", "!=", "<", ">"]
 #: A time to live. Fractions of a second are rounded up.
 Ttl: TypeAlias = float | timedelta
 _Operand = TypeVar("_Operand")
+#: A decimal number without leading zeros. Such numbers have different lengths, so their byte order is not their numeric order.
+_UNPADDED_NUMBER = re.compile(rb"-?(0|[1-9][0-9]*)(\.[0-9]+)?")
+_BYTE_ORDER = (
+    '< and > compare values byte by byte, so "5" > "19"; to check a number, read the key, test the number in Python, '
+    "and compare its mod_revision in the transaction"
+)
 
 
 def to_bytes(given: str | bytes, what: str = "a key or value") -> bytes:
@@ -88,12 +96,16 @@ class _Side(Generic[_Operand]):
         self._is_prefix = is_prefix
 
     def _to(self, relation: Relation, operand: object) -> Comparison:
-        if isinstance(operand, str | bytes) and self._target == "value":
-            return Comparison(self._key, self._target, relation, to_bytes(operand), self._is_prefix)
-        if isinstance(operand, int) and not isinstance(operand, bool) and self._target != "value":
-            return Comparison(self._key, self._target, relation, int(operand), self._is_prefix)
-        wanted = "bytes or text" if self._target == "value" else "a whole number"
-        raise TypeError(f"{self._target} is compared to {wanted}, and not to {operand!r}")
+        if self._target != "value":
+            if isinstance(operand, int) and not isinstance(operand, bool):
+                return Comparison(self._key, self._target, relation, int(operand), self._is_prefix)
+            raise TypeError(f"{self._target} is compared to an integer, and not to {operand!r}")
+        if not isinstance(operand, str | bytes):
+            raise TypeError(f"value is compared to bytes or text, and not to {operand!r}. Note that {_BYTE_ORDER}")
+        value = to_bytes(operand)
+        if relation in ("<", ">") and _UNPADDED_NUMBER.fullmatch(value):
+            warnings.warn(f"{_BYTE_ORDER}, or pad all numbers with zeros to one length", RuntimeWarning, stacklevel=3)
+        return Comparison(self._key, self._target, relation, value, self._is_prefix)
 
     def __eq__(self, operand: _Operand) -> Comparison:  # type: ignore[override]
         return self._to("=", operand)
@@ -107,13 +119,25 @@ class _Side(Generic[_Operand]):
     def __gt__(self, operand: _Operand) -> Comparison:
         return self._to(">", operand)
 
+    if not TYPE_CHECKING:  # A type checker must still report these two operators as missing.
+
+        def __le__(self, operand: object) -> NoReturn:
+            raise TypeError("a comparison has only ==, !=, < and >; write `version <= 1` as `version < 2`")
+
+        def __ge__(self, operand: object) -> NoReturn:
+            raise TypeError("a comparison has only ==, !=, < and >; write `version >= 1` as `version > 0`")
+
     __hash__ = None  # type: ignore[assignment]
 
 
 class Compare:
     """The left side of a Comparison, such as `Compare("a").mod_revision == 7`. All numbers of a missing key are 0.
 
-    The targets are `value`, `version`, `create_revision`, `mod_revision` and `lease`.
+    The targets are `value`, `version`, `create_revision`, `mod_revision` and `lease`. The operators are `==`, `!=`, `<` and `>`.
+
+    **Values are compared byte by byte, and not as numbers**, so `"5" > "19"` is true. `<` and `>` warn if their operand is a
+    number without leading zeros. To check a number, read the key, test the number in Python, and compare the key's
+    `mod_revision` in the transaction.
     """
 
     def __init__(self, key: str | bytes, is_prefix: bool = False) -> None:
@@ -126,7 +150,10 @@ class Compare:
 
 
 class Put(Struct, frozen=True):
-    """Set a key, and attach it to a lease if one is given. With `ttl_seconds`, the cluster deletes it after this time."""
+    """Set a key, and attach it to a lease if one is given. With `ttl_seconds`, the cluster deletes it after this time.
+
+    With `wants_previous`, the result has the previous record. The method `put` calls this argument `want_previous`.
+    """
 
     key: str | bytes
     value: str | bytes
@@ -191,3 +218,14 @@ class Fence(Struct, frozen=True):
     def holds(self) -> Comparison:
         """The comparison that is true while the lock is held."""
         return Comparison(self.key, "create_revision", "=", self.revision)
+
+    if not TYPE_CHECKING:  # A type checker must still report a missing attribute.
+
+        def __getattr__(self, name: str) -> NoReturn:
+            advice = ""
+            if name in ("put", "txn", "release", "is_held", "on_lost", "fence", "lease", "holder"):
+                advice = (
+                    "; a `with` block returns the lock's fencing token, and not the lock: "
+                    f"write `lock = client.lock(name)`, then `with lock:`, and use `lock.{name}`"
+                )
+            raise AttributeError(f"'Fence' object has no attribute {name!r}{advice}")

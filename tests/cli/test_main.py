@@ -97,6 +97,8 @@ class WrongCommandLineTests(TestCase):
         result, _ = run(None, "get", "--prefix", "web/")
         self.assertEqual(2, result.exit_code)
         self.assertIn("`hraft ls PREFIX`", " ".join(result.stderr.split()))
+        for command in ("ls", "du"):
+            self.assertIn(f"`hraft {command} PREFIX`", " ".join(run(None, command, "--prefix", "web/")[0].stderr.split()))
 
     def test_usage_errors_show_the_usage_by_default(self) -> None:
         """For people, with the usage; and a group alone is asking for help."""

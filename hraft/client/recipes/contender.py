@@ -22,6 +22,7 @@ from hraft.client.recipes.lease_keeper import LeaseKeeper
 from hraft.client.recipes.lock_queue import first_holder, queue_prefix, read_queue
 from hraft.client.results import TxnResult
 from hraft.client.routing.scope import ABANDONED, DROPPED, Scope
+from hraft.client.routing.timeouts import refuse_timedelta
 from hraft.client.transactions import Comparison, Fence, Operation, Ttl, to_bytes, to_integer, to_seconds, to_text
 from hraft.lock_keys import LockHolder
 from hraft.operating_system.files import user_id
@@ -72,6 +73,7 @@ class Contender:
         self.limit = to_integer(limit, "limit")
         if not 1 <= self.limit <= limits.LOCK_HOLDERS_COUNT:
             raise ValueError(f"limit must be between 1 and {limits.LOCK_HOLDERS_COUNT}, and not {limit}")
+        refuse_timedelta(timeout_seconds, "timeout_seconds")
         if not isinstance(timeout_seconds, int | float | None):
             raise TypeError(f"timeout_seconds must be a number or None, and not {timeout_seconds!r:.80}")
         if timeout_seconds is not None and not timeout_seconds >= 0:
@@ -149,6 +151,7 @@ class Contender:
 
     def new_scope(self, timeout_seconds: float | None = None) -> Scope:
         """Return the scope for an acquisition or a block. Within a block, it ends with that."""
+        refuse_timedelta(timeout_seconds, "timeout_seconds")
         block, in_block = self._blocks.first
         scope = (block if block and User.present().works_for(in_block) else self.calls.scope).child()
         if timeout_seconds is True:  # As for threading.Lock.

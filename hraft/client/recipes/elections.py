@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from types import EllipsisType, TracebackType
+from typing import TYPE_CHECKING, NoReturn
 
 from msgspec import Struct
 
@@ -27,6 +28,12 @@ class Incumbent(Struct, frozen=True):
     value: bytes
     fence: Fence
 
+    if not TYPE_CHECKING:  # A type checker must still report a missing attribute.
+
+        def __getattr__(self, name: str) -> NoReturn:
+            advice = "; use `value.decode()`" if name == "text" else ""
+            raise AttributeError(f"'Incumbent' object has no attribute {name!r}{advice}")
+
 
 class ElectionHandle:
     """What both forms of an election have."""
@@ -47,6 +54,12 @@ class ElectionHandle:
     def on_lost(self, callback: Callable[[], object]) -> None:
         """Call `callback` if the leadership is lost, but not when it is resigned. See `Lock.on_lost`."""
         self._contender.on_lost(callback)
+
+    if not TYPE_CHECKING:  # A type checker must still report a missing attribute.
+
+        def __getattr__(self, name: str) -> NoReturn:
+            advice = "; to write only as the leader, use `election.txn([Put(key, value)])`" if name == "put" else ""
+            raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}{advice}")
 
     async def _campaign(self, scope: Scope, value: str | bytes) -> Fence:
         proclaimed = to_bytes(value, "a value")

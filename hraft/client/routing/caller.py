@@ -721,9 +721,7 @@ class _Call:
             if self._older_cluster_error is not None:
                 raise self._deadline_error()
             refusals = (f"{url}: {self._refusals[url]}" for url in self._caller.endpoints.urls)
-            has_default_port = any(url.endswith(":80") for url in self._caller.endpoints.urls)
-            hint = "; an endpoint without a port means port 80, but nodes use 11000 by default" if has_default_port else ""
-            raise Unavailable(f"no node can be reached: {'; '.join(refusals)}{hint}")
+            raise Unavailable(f"no node can be reached: {'; '.join(refusals)}{self._port_advice}")
         await self._scope.pause(seconds)
 
     def _reconnect(self, now: float) -> None:
@@ -733,6 +731,14 @@ class _Call:
         if len(caller.endpoints) == 1 or now >= caller.reconnect_at:
             caller.reconnect_at = now + _RECONNECT_SECONDS
             self._driver.close_idle_connections()
+
+    @property
+    def _port_advice(self) -> str:
+        """The end of an error message if the port of an endpoint may have been forgotten, and otherwise an empty string."""
+        endpoints = self._caller.endpoints
+        if endpoints.reaches_members or not any(url.endswith(":80") for url in endpoints.urls):
+            return ""
+        return "; an endpoint without a port means port 80, but nodes use 11000 by default"
 
     @property
     def _is_refused_everywhere(self) -> bool:
@@ -757,7 +763,7 @@ class _Call:
             return OutcomeUnknown(f"the outcome of {call} is unknown; last error: {last_error}")
         if self._older_cluster_error is not None:
             return Refused(self._older_cluster_error, SPLIT_BRAIN, 503)
-        error = Unavailable(f"no response to {call} in time; last error: {self._last_error}")
+        error = Unavailable(f"no response to {call} in time; last error: {self._last_error}{self._port_advice}")
         if self._refusal_of_full_node is not None:
             error.__cause__ = self._refusal_of_full_node
         return error

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
 from numbers import Real
 
 from msgspec import Struct
@@ -25,6 +26,12 @@ _BUSY_ROUNDS_COUNT = 4
 _PATIENT_SHARE = 0.35
 
 
+def refuse_timedelta(seconds: object, name: str) -> None:
+    """Raise TypeError if the timeout with this name is a timedelta, which only `ttl_seconds` accepts."""
+    if isinstance(seconds, timedelta):
+        raise TypeError(f"{name} must be a number of seconds, and not a timedelta; pass its total_seconds()")
+
+
 class Timeouts(Struct, frozen=True):
     """The maximum duration of one attempt, and of a whole call."""
 
@@ -34,6 +41,7 @@ class Timeouts(Struct, frozen=True):
     def __post_init__(self) -> None:
         for name in self.__struct_fields__:
             seconds = getattr(self, name)
+            refuse_timedelta(seconds, name)
             if not isinstance(seconds, Real):
                 raise TypeError(f"{name} must be a number of seconds, and not {type(seconds).__name__} {seconds!r:.80}")
             if seconds != seconds:

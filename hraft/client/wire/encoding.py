@@ -372,6 +372,9 @@ def field_of(name: str, value: bytes) -> dict[str, str]:
         return {f"{name}_base64": b64encode(value).decode()}
 
 
+_ARGUMENT_ORDER = "client.txn takes the comparisons first, and lock.txn the operations, so name them: compare=[...], then=[...]"
+
+
 def transaction_document(
     compare: Sequence[Comparison], then: Sequence[Operation], otherwise: Sequence[Operation]
 ) -> dict[str, Any]:
@@ -384,6 +387,8 @@ def transaction_document(
 
 
 def _comparison(comparison: Comparison) -> dict[str, Any]:
+    if isinstance(comparison, Put | Increment | Delete | Get | Txn):
+        raise TypeError(f"write a comparison like Compare(key).version == 1, and not {comparison!r:.80}; {_ARGUMENT_ORDER}")
     if not isinstance(comparison, Comparison):
         raise TypeError(f"write a comparison like Compare(key).version == 1, and not {comparison!r:.80}")
     where = field_of("prefix" if comparison.is_prefix else "key", to_bytes(comparison.key, "a key"))
@@ -397,7 +402,8 @@ def _comparison(comparison: Comparison) -> dict[str, Any]:
 
 def _operation(operation: Operation) -> dict[str, Any]:
     if not isinstance(operation, Put | Increment | Delete | Get | Txn):
-        raise TypeError(f"an operation is a Put, an Increment, a Delete, a Get or a Txn, and not {operation!r:.80}")
+        advice = f"; {_ARGUMENT_ORDER}" if isinstance(operation, Comparison) else ""
+        raise TypeError(f"an operation is a Put, an Increment, a Delete, a Get or a Txn, and not {operation!r:.80}{advice}")
     if isinstance(operation, Txn):
         return {"txn": transaction_document(operation.compare, operation.then, operation.otherwise)}
     if isinstance(operation, Increment):
