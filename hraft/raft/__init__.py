@@ -1,6 +1,6 @@
-"""The Raft consensus algorithm as a pure library: no clock, disk, network, threads or randomness of its own.
+"""The Raft consensus algorithm as a pure library, which uses no clock, disk, network, threads or randomness of its own.
 
-`RaftNode` is a state machine. Feed it events, then carry out what it returns:
+`RaftNode` is a state machine. Report events to it, then do the work that its `ready` method returns:
 
     node = RaftNode("n1", Settings(), random.randint, recovered.hard_state, entries=recovered.entries)
 
@@ -17,12 +17,12 @@
     state_machine.apply(...)           4. apply the entries in ready.committed
     answer(ready.reads)                5. answer each read once its read_index is applied
 
-Send the messages without waiting for the save. A message that depends on it, such as a vote or an acknowledged entry, is not in
-`ready.send` yet: the node holds it back until `saved` is called, and returns it in the next `Ready`. See
-`RaftState.send_after_persist`, which implements "persist before responding to RPCs" (Section 3.8).
+Send the messages without waiting for the save. A message that depends on the save, such as a vote or the acknowledgement of an
+entry, is not in `ready.send` yet. The node holds such a message back until `saved` is called, and returns it in the next `Ready`.
+See `RaftState.send_after_persist`, which implements "persist before responding to RPCs" (Section 3.8).
 
-Section numbers refer to Diego Ongaro's dissertation, "Consensus: Bridging Theory and Practice" (2014). Codes such as (E6) refer
-to `tests/scenarios.md`. Where to find each rule:
+Section numbers refer to Diego Ongaro's dissertation, "Consensus: Bridging Theory and Practice" (2014). This table lists
+each module with the rules and the sections that it implements:
 
     election.py     pre-vote, votes, who may campaign           3.4, 3.6.1, 9.6
     leader.py       replication, commit index, transfer         3.5, 3.6.2, 3.10
@@ -31,5 +31,5 @@ to `tests/scenarios.md`. Where to find each rule:
     read_index.py   linearizable reads without a log entry      6.4
     log.py          the log, and which part of it is persisted  3.8
     state.py        all state of a node                         Figure 3.1
-    node.py         `RaftNode`: the term rule, and dispatch     3.3
+    node.py         `RaftNode`: term checks, dispatch           3.3
 """

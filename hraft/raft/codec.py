@@ -16,14 +16,15 @@ from hraft.feature_level import FEATURE_LEVEL
 from hraft.limits import ENTRY_BYTES, REQUEST_JSON_DEPTH
 from hraft.raft.types import Configuration, Entry, EntryKind, Snapshot
 
-#: As a number, because `b"\n" in command` first tries to convert the bytes to a number, and the exception costs 110 ns.
+#: The newline byte as an integer, for speed. `b"\n" in command` would first try to convert `b"\n"` to an integer, and the
+#: exception that this raises internally costs 110 ns.
 _LINE_END = ord("\n")
-#: hraft 0.2 on Python 3.10 wrote this into configurations, instead of omitting it.
+#: hraft 0.2 on Python 3.10 wrote this empty field into configurations instead of omitting it, so decoding accepts it.
 _NO_REPLICAS = b',"replicas":[]'
 _COMMAND_LINE = b'{"index":%d,"term":%d,"kind":"command","command":%b}\n'
-#: The nesting of an entry with the deepest command that `check_command` accepts.
+#: The deepest JSON nesting allowed in an entry: the deepest command that `check_command` accepts, plus the entry's own object.
 _LINE_DEPTH = REQUEST_JSON_DEPTH + 1
-#: For `bytes.translate`: as signed bytes, an opening bracket becomes 1, and a closing one -1.
+#: A `bytes.translate` table that maps opening brackets to 1 and closing brackets to -1, when read as signed bytes.
 _BRACKET_STEPS = bytes.maketrans(b"[{]}", b"\x01\x01\xff\xff")
 _NO_BRACKETS = bytes(byte for byte in range(256) if byte not in b"[{]}")
 
@@ -36,7 +37,7 @@ class _Configuration(msgspec.Struct, omit_defaults=True):
     voters: dict[_Name, _Name]
     learners: dict[_Name, _Name]
     removed: tuple[_Name, ...]
-    #: Omitted if empty, like the feature level if it is 0.
+    #: The JSON omits `replicas` if it is empty, and `feature_level` if it is 0.
     replicas: tuple[_Name, ...] = ()
     feature_level: Annotated[int, msgspec.Meta(ge=0, le=2**31 - 1)] = 0
 
@@ -63,7 +64,7 @@ _snapshots = msgspec.json.Decoder(_Snapshot)
 
 
 def new_entry(index: int, term: int, kind: EntryKind, command: bytes = b"", configuration: Configuration | None = None) -> Entry:
-    """Create an entry with its line. The command is inserted unchanged."""
+    """Create an entry, and encode it as a line of JSON. The bytes of `command` are inserted into that line unchanged."""
     if kind is EntryKind.COMMAND:
         line = _COMMAND_LINE % (index, term, command)
     elif kind is EntryKind.NOOP:
@@ -80,9 +81,10 @@ def encode_entries(entries: Iterable[Entry]) -> bytes:
 
 
 def decode_entry(line: bytes) -> Entry:
-    """Decode one line, including its newline.
+    """Decode an entry from one line of JSON, which must include its newline.
 
-    Raises BadMessage for anything that `new_entry` would not produce, and FormatUnknown for a later feature level.
+    Raises BadMessage for a line that `new_entry` would not produce. Raises FormatUnknown for a configuration with a higher
+    feature level than this release supports.
     """
     if len(line) > ENTRY_BYTES:
         raise BadMessage(f"an entry of {len(line)} bytes is longer than the limit of {ENTRY_BYTES}: {_shown(line)}")
@@ -93,7 +95,7 @@ def decode_entry(line: bytes) -> Entry:
     entry = new_entry(record.index, record.term, record.kind, record.command, configuration)
     if configuration is not None and entry.line == line.replace(_NO_REPLICAS, b""):
         entry = Entry(record.index, record.term, record.kind, line, configuration)
-    # Also refuses a newline inside the command: the only one is at the end.
+    # The line must equal its re-encoded form. Its only newline must be the last byte, which rules out newlines in the command.
     if entry.line != line or line.find(b"\n") != len(line) - 1:
         raise BadMessage(f"an entry that is not in canonical form, {_shown(entry.line)}: {_shown(line)}")
     if _is_deeper_than(line, _LINE_DEPTH):
@@ -102,7 +104,10 @@ def decode_entry(line: bytes) -> Entry:
 
 
 def decode_entries(data: bytes) -> tuple[Entry, ...]:
-    """Decode any number of lines. Splits at newline bytes only, since text may contain other line separators of Unicode."""
+    """Decode any number of entries, one per line.
+
+    Only the newline byte separates entries, because strings in a command may contain other Unicode line separators.
+    """
     if (entries := _decode_commands(data)) is not None:
         return entries
     lines = data.split(b"\n")
@@ -112,7 +117,10 @@ def decode_entries(data: bytes) -> tuple[Entry, ...]:
 
 
 def _decode_commands(data: bytes) -> tuple[Entry, ...] | None:
-    """Decode all lines in one pass. Return None unless all are valid entries with commands."""
+    """Decode all lines in one pass, as a fast path for ASCII data that contains only valid COMMAND entries.
+
+    Return None for any other data. The caller then decodes it line by line.
+    """
     if len(data) > ENTRY_BYTES or not data.isascii():
         return None
     try:
@@ -127,9 +135,10 @@ def _decode_commands(data: bytes) -> tuple[Entry, ...] | None:
 
 
 def check_command(command: bytes) -> None:
-    """Raise BadCommand unless this is a valid command: one JSON text on one line, within the limits of size and nesting.
+    """Raise BadCommand unless `command` is one line of valid JSON, within the limits on size and nesting depth.
 
-    Every node will decode it later, at any depth of its call stack. So nesting is counted here, not left to the recursion limit.
+    The nesting depth is checked explicitly instead of relying on Python's recursion limit. Every node must be able to decode the
+    command later, however deep its call stack is at that time.
     """
     if len(command) > ENTRY_BYTES - 128:
         raise BadCommand(f"a command of {len(command)} bytes is longer than the limit of {ENTRY_BYTES - 128}")
@@ -147,14 +156,16 @@ def check_command(command: bytes) -> None:
 
 
 def _is_deeper_than(texts: bytes, depth: int) -> bool:
-    """Return whether one of some valid JSON texts is nested deeper.
+    """Return whether any JSON document in `texts` is nested more than `depth` levels deep. The documents must be valid.
 
-    The decoder cannot tell: its limit depends on the version of Python and on the stack, so nodes would disagree.
+    This counts brackets instead of relying on the decoder's recursion limit. That limit depends on the Python version and on the
+    call stack, so different nodes would get different results.
     """
     if len(texts.translate(None, _NO_BRACKETS)) <= depth:
         return False
     parts = texts.replace(b"\\\\", b"").replace(b'\\"', b"").split(b'"')
-    steps = b"".join(parts[::2]).translate(_BRACKET_STEPS, _NO_BRACKETS)  # The other parts are inside of strings.
+    # Take every second part: the parts with odd indexes are the contents of JSON strings, whose brackets do not count.
+    steps = b"".join(parts[::2]).translate(_BRACKET_STEPS, _NO_BRACKETS)
     return max(accumulate(memoryview(steps).cast("b")), default=0) > depth
 
 
@@ -162,13 +173,14 @@ def _is_deeper_than(texts: bytes, depth: int) -> bool:
 
 
 def encode_configuration(configuration: Configuration) -> bytes:
-    """Return one JSON object without a newline. Members are in the order in which they joined."""
+    """Encode a configuration as one JSON object without a newline. Members are listed in the order in which they joined."""
     return msgspec.json.encode(
         _Configuration(
             dict(configuration.voters),
             dict(configuration.learners),
             tuple(configuration.removed),
-            # msgspec only omits the default itself, and Python 3.10 has other empty tuples, too.
+            # Replace an empty tuple with the literal `()`. msgspec omits a field only if its value is the default object itself,
+            # and on Python 3.10 not all empty tuples are the same object.
             configuration.replicas or (),
             configuration.feature_level,
         )
@@ -182,7 +194,11 @@ def encode_snapshot(snapshot: Snapshot) -> bytes:
 
 
 def decode_snapshot(data: bytes) -> Snapshot:
-    """Raises BadMessage for anything that `encode_snapshot` would not produce, and FormatUnknown for a later feature level."""
+    """Decode the metadata of a snapshot.
+
+    Raises BadMessage for data that `encode_snapshot` would not produce. Raises FormatUnknown for a higher feature level than this
+    release supports.
+    """
     record = _decode(_snapshots, data, "a snapshot's description")
     snapshot = Snapshot(record.index, record.term, _configuration(record.configuration, data))
     return _checked(snapshot, encode_snapshot(snapshot), data.replace(_NO_REPLICAS, b""))
@@ -207,7 +223,7 @@ def _configuration(record: _Configuration, data: bytes) -> Configuration:
 
 def _decode(decoder: msgspec.json.Decoder[_T], data: bytes, noun: str) -> _T:
     try:
-        # msgspec does not check the encoding of values that it skips.
+        # Check that all of the data is valid UTF-8, because msgspec does not check the values that it skips.
         if not data.isascii():
             data.decode()
         return decoder.decode(data)
@@ -216,7 +232,10 @@ def _decode(decoder: msgspec.json.Decoder[_T], data: bytes, noun: str) -> _T:
 
 
 def _checked(value: _T, canonical: bytes, data: bytes) -> _T:
-    """Raise BadMessage unless the data is in canonical form: no unknown or repeated fields, no other order or spelling."""
+    """Return `value` if `data` equals `canonical`, the re-encoded form of `value`. Otherwise raise BadMessage.
+
+    This rejects unknown or duplicate fields, a different field order, and different formatting.
+    """
     if canonical != data:
         raise BadMessage(f"not in canonical form, {_shown(canonical)}: {_shown(data)}")
     return value

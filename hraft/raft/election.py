@@ -18,12 +18,13 @@ from hraft.raft.types import (
     TimeoutNow,
 )
 
-#: How long a node that is behind leaves elections to others: long enough for two elections, in case the first vote is split.
+#: For this many election timeouts, a node that could not serve clients yet (`is_behind`) starts no election, so that another node
+#: can win. That is long enough for two elections, in case the first one ends in a split vote.
 _DEFER_ELECTION_TIMEOUTS_COUNT = 4
 
 
 def tick(state: RaftState) -> None:
-    """Count one tick of a node that does not lead; campaign if the election timeout is over."""
+    """Advance the timers of a non-leader by one tick, and start a pre-vote if the election timeout has expired."""
     state.ticks_since_leader += 1
     state.election_ticks += 1
     is_alone = tuple(state.configuration.voters) == (state.node_id,)
@@ -34,10 +35,12 @@ def tick(state: RaftState) -> None:
 
 
 def leader_disconnected(state: RaftState) -> None:
-    """Shorten the election timeout, because the leader has probably died: its connection was closed.
+    """Shorten the election timeout, because the connection to the leader was closed and the leader has probably crashed.
 
-    Instead of a random time, the voters wait for their turns, in the order of their ids. So the first one usually wins without a
-    split vote. No node votes earlier than usual (Section 4.2.3), so a leader that is alive keeps its leadership and its lease.
+    The random timeout is replaced by one that depends on the node's position among the sorted voter ids. The voters then time out
+    one after another, so the first one usually wins without a split vote.
+
+    No node grants a vote earlier than usual (Section 4.2.3). So a leader that is still alive keeps its leadership and its lease.
     """
     if state.campaign is not None or state.node_id not in state.configuration.voters:
         return
@@ -50,17 +53,21 @@ def leader_disconnected(state: RaftState) -> None:
 
 
 def may_campaign(state: RaftState) -> bool:
-    """Return whether this node may lead: it is a voter, its disk works, and its log is complete and undisputed (D15, D25)."""
+    """Return whether this node may start an election.
+
+    It must be a voter, its disk must not be stalled, and it must not be installing a snapshot. Also, no leader's committed
+    entries may have conflicted with its log (`contradicted_index`).
+    """
     if state.contradicted_index:
         return False
     return state.may_be_voter and not state.is_disk_stalled and not state.persistence.is_installing
 
 
 def _defers(state: RaftState) -> bool:
-    """Return whether this node should leave the election to others, because its state machine is behind.
+    """Return whether this node should start no election yet, because its state machine is behind.
 
-    As the leader it could not serve clients before it has caught up. But it may be the only node with the whole log, or the
-    others may be behind as well. So it defers for a limited time only, and votes as usual.
+    As the leader, this node could not serve clients until it has caught up. But it may be the only node with the whole log, or
+    the other nodes may be behind as well. So it waits only for a limited time, and it still votes as usual.
     """
     is_replaceable = any(voter != state.node_id for voter in state.configuration.voters)
     limit_ticks = _DEFER_ELECTION_TIMEOUTS_COUNT * state.settings.election_timeout_ticks
@@ -68,7 +75,7 @@ def _defers(state: RaftState) -> bool:
 
 
 def campaign(state: RaftState) -> None:
-    """Start a pre-vote: ask whether an election could be won, without changing the term (Section 9.6, E11)."""
+    """Start a pre-vote: ask the voters whether they would elect this node, without changing any term or vote (Section 9.6)."""
     state.reset_election_timer()
     state.leader_id = None
     if not may_campaign(state) or _defers(state):
@@ -81,7 +88,11 @@ def campaign(state: RaftState) -> None:
 
 
 def start_election(state: RaftState, is_transfer: bool) -> None:
-    """Raise the term and vote for ourselves; the vote counts, and the requests leave, when it is on disk (E1, E3)."""
+    """Become a candidate: increment the term, and vote for this node.
+
+    The node counts its own vote and sends the vote requests only after the new term and the vote are on disk. `is_transfer` is
+    true if the leader requested this election to transfer its leadership.
+    """
     state.reset_election_timer()
     state.role = Role.CANDIDATE
     state.leader_id = None
@@ -91,14 +102,14 @@ def start_election(state: RaftState, is_transfer: bool) -> None:
 
 
 def count_own_vote(state: RaftState, saved: HardState) -> None:
-    """Count a candidate's vote for itself, now that it is persisted (E3)."""
+    """Count a candidate's vote for itself, if `saved`, the term and vote that have just been persisted, contains that vote."""
     if state.role is Role.CANDIDATE and state.campaign is not None and saved == state.hard_state:
         state.campaign.votes[state.node_id] = True
         _count(state, state.campaign)
 
 
 def _request_votes(state: RaftState, campaign: Campaign) -> None:
-    """Request the missing votes. Repeated during the campaign, since messages may be lost."""
+    """Send a request to each voter whose vote or pre-vote is missing. This is called periodically, since messages may be lost."""
     last = persisted_last(state)
     for voter in state.configuration.voters:
         if voter == state.node_id or campaign.votes.get(voter) is True:
@@ -110,12 +121,13 @@ def _request_votes(state: RaftState, campaign: Campaign) -> None:
 
 
 def persisted_last(state: RaftState) -> EntryId:
-    """Return the last entry that a candidate may claim: the last persisted one, not the last in memory (E6)."""
+    """Return the id of the last persisted entry. Vote requests report this entry, and not the last entry in memory."""
     index = state.persistence.persisted_index
     return EntryId(state.log.term_at(index), index)
 
 
 def _count(state: RaftState, campaign: Campaign) -> None:
+    """Count the votes. After a won pre-vote, start the election; after a won election, lead; after a lost one, follow."""
     result = quorum.vote_result(state.configuration.voters, campaign.votes)
     if result is VoteResult.WON and state.role is Role.PRE_CANDIDATE:
         start_election(state, is_transfer=False)
@@ -126,32 +138,40 @@ def _count(state: RaftState, campaign: Campaign) -> None:
 
 
 def _is_vote_free(state: RaftState, candidate: str) -> bool:
-    """Return whether this node has voted for no other candidate in this term, so that only one can win (Section 3.4)."""
+    """Return whether this node has not voted for another candidate in this term.
+
+    One vote per term ensures that at most one candidate wins (Section 3.4).
+    """
     return state.hard_state.voted_for in (None, candidate)
 
 
 def _is_up_to_date(state: RaftState, candidate_last: EntryId) -> bool:
-    """Return whether a candidate's log is at least as up to date as this node's (Section 3.6.1).
+    """Return whether a candidate's log is at least as up to date as this node's log (Section 3.6.1).
 
-    Always false for a node without entries: it may have lost its disk, and with it the entries that it acknowledged (D19).
+    Always return False if this node's log is empty. The node may have lost its disk, including entries that it had acknowledged,
+    so it must not vote.
     """
     return state.log.last.index > 0 and candidate_last >= state.log.last
 
 
 def on_pre_vote(state: RaftState, candidate: str, request: PreVote) -> None:
-    """Answer whether this node would vote for the candidate, without changing any state (E11)."""
+    """Answer whether this node would vote for the candidate, without changing its own term or vote."""
     is_granted = (
         request.term > state.term
         and not state.has_leader_contact
         and _is_up_to_date(state, EntryId(request.last_log_term, request.last_log_index))
     )
     explain_vote(state, candidate, request, is_granted)
-    # When granted, the response repeats the requested term, so that a voter with a stale term can be part of the quorum (E13).
+    # A granted pre-vote carries the requested term, not this node's term. The candidate can then count the pre-vote even if this
+    # node's term is stale.
     state.outbox.send(candidate, PreVoteResponse(request.term if is_granted else state.term, is_granted))
 
 
 def on_pre_vote_response(state: RaftState, voter: str, response: PreVoteResponse) -> None:
-    """Start the election once a majority would vote for this node. A refusal may contain a later term (E12)."""
+    """Count a granted pre-vote, and start the election once a majority would vote for this node.
+
+    If the response is a rejection with a later term, become a follower in that term.
+    """
     if not response.vote_granted and response.term > state.term:
         state.become_follower(response.term, None)
         return
@@ -164,7 +184,10 @@ def on_pre_vote_response(state: RaftState, voter: str, response: PreVoteResponse
 
 
 def on_request_vote(state: RaftState, candidate: str, request: RequestVote) -> None:
-    """Vote for at most one candidate per term, if its log is up to date. The vote is saved before it is sent (E1, E2)."""
+    """Grant the vote if this node has not voted for another candidate in this term, and the candidate's log is up to date.
+
+    The vote is persisted before the response is sent, so that the node cannot vote for another candidate after a crash.
+    """
     is_free = _is_vote_free(state, candidate)
     is_granted = is_free and _is_up_to_date(state, EntryId(request.last_log_term, request.last_log_index))
     explain_vote(state, candidate, request, is_granted)
@@ -175,7 +198,7 @@ def on_request_vote(state: RaftState, candidate: str, request: RequestVote) -> N
 
 
 def on_request_vote_response(state: RaftState, voter: str, response: RequestVoteResponse) -> None:
-    """Count one vote of the present term. A vote that was granted stays granted (E5)."""
+    """Count a vote of the current term. Each voter counts once, and a later rejection does not undo its granted vote."""
     campaign = state.campaign
     if campaign is None or state.role is not Role.CANDIDATE or voter not in state.configuration.voters:
         return
@@ -184,7 +207,11 @@ def on_request_vote_response(state: RaftState, voter: str, response: RequestVote
 
 
 def on_timeout_now(state: RaftState, leader: str, request: TimeoutNow) -> None:
-    """Start an election at once, unless something is not yet persisted or applied: the leader will repeat the request (T4)."""
+    """Start an election immediately, because the leader is transferring its leadership to this node.
+
+    Ignore the request if this node may not campaign, has unpersisted changes, or could not serve clients yet. The leader will
+    resend the request.
+    """
     if leader != state.leader_id:
         raise BadMessage(f"{leader} does not lead term {state.term}, so it cannot transfer leadership")
     if may_campaign(state) and state.persistence.is_idle(state.hard_state) and not state.is_behind:

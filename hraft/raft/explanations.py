@@ -1,4 +1,7 @@
-"""Words for the decisions of a node, which its log and `hraft study` show. Nothing in the algorithm depends on them."""
+"""Human-readable explanations of a node's decisions, such as votes. They appear in log messages and in `hraft study`.
+
+The Raft algorithm does not depend on them.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,7 @@ from hraft.raft.types import Entry, PreVote, RequestVote
 
 
 def explain_vote(state: RaftState, candidate: str, request: PreVote | RequestVote, is_granted: bool = False) -> None:
-    """Note a vote with its reason. The words are the same as long as a candidate repeats its request."""
+    """Store in `state.decision` why this node granted or refused a vote. A resent request produces the same text."""
     kind = "pre-vote" if isinstance(request, PreVote) else "vote"
     if is_granted:
         state.decision = f"granted {candidate} its {kind} for term {request.term}: the log of {candidate} is up to date"
@@ -31,14 +34,17 @@ def _reason_for_refusal(state: RaftState, candidate: str, request: PreVote | Req
 
 
 def explain_drop(state: RaftState, theirs: Entry) -> None:
-    """Note that the end of the log gives way to this entry of the leader."""
+    """Store in `state.decision` that this node drops its last entries, because they conflict with the leader's entry `theirs`."""
     last_index, leader = state.log.last_index, f"the leader {state.leader_id} of term {state.term}"
     entries = f"entry {last_index}" if theirs.index == last_index else f"entries {theirs.index} to {last_index}"
     state.decision = f"dropped its {entries}: {leader} has an entry {theirs.index} of term {theirs.term}"
 
 
 def explain_replacement(state: RaftState, snapshot_index: int) -> None:
-    """Note that a snapshot takes the place of the whole log. It does not say which of the entries it contains."""
+    """Store in `state.decision` that a snapshot replaces the whole log, unless the log is empty.
+
+    The text does not state which of the replaced entries the snapshot contains.
+    """
     if state.log.last_index:
         snapshot = f"a snapshot of the leader {state.leader_id} up to entry {snapshot_index}"
         state.decision = f"replaced its log, which ended at entry {state.log.last_index}, with {snapshot}"

@@ -19,7 +19,10 @@ from hraft.raft.types import (
 
 
 def _follow(state: RaftState, leader: str) -> None:
-    """Follow the leader of the present term: another candidate of this term has lost (Section 3.4)."""
+    """Accept `leader` as the leader of the current term, and restart the election timer.
+
+    If this node is a candidate in the same term, it has lost the election and becomes a follower (Section 3.4).
+    """
     if state.leadership is not None:
         raise BadMessage(f"{leader} claims to lead term {state.term}, which this node leads")
     if state.campaign is not None or state.leader_id != leader:
@@ -29,11 +32,15 @@ def _follow(state: RaftState, leader: str) -> None:
 
 
 def on_append_entries(state: RaftState, leader: str, request: AppendEntries) -> None:
-    """Append the entries if they continue this log; otherwise refuse, with a hint where to continue (Section 3.5)."""
+    """Append the leader's entries if this log contains the entry that precedes them (Section 3.5).
+
+    Otherwise reject the request, with a hint that shows the leader from which index to resend.
+    """
     _check(state, request)
     _follow(state, leader)
     prev = EntryId(request.prev_log_term, request.prev_log_index)
-    # Logs that agree on an entry agree on all earlier ones, so it is enough to compare the last one that both have committed.
+    # Check that the leader's committed entries do not conflict with this node's. It is enough to compare the last entry that both
+    # nodes have committed, because logs that agree on one entry agree on all earlier entries.
     committed = request.entries[: max(0, min(state.commit_index, request.leader_commit) - prev.index)]
     _check_not_contradicted(state, committed[-1].id if committed else prev, request.leader_commit)
     base = state.log.base
@@ -42,33 +49,44 @@ def on_append_entries(state: RaftState, leader: str, request: AppendEntries) -> 
         return
     entries = request.entries
     if prev.index < base.index:
-        # The snapshot covers the entries up to the base (L11, L12).
+        # The request starts in the compacted part of the log. Skip the entries up to `base`: the snapshot already contains them.
         if any(entry.index == base.index and entry.id != base for entry in entries):
             raise BadMessage(f"{base} is another entry in this log")
         entries = tuple(entry for entry in entries if entry.index > base.index)
     _append(state, entries)
     last_sent_index = request.prev_log_index + len(request.entries)
-    state.commit_index = max(state.commit_index, min(request.leader_commit, last_sent_index))  # L7
+    # The commit index never decreases, and it never advances past the last entry of this request.
+    state.commit_index = max(state.commit_index, min(request.leader_commit, last_sent_index))
     _accept(state, leader, request, last_sent_index)
 
 
 def _has_previous_entry(state: RaftState, prev: EntryId) -> bool:
-    """Return whether the log has the entry before the new ones. Then both logs are equal up to that entry (Section 3.5)."""
+    """Return whether the log contains `prev`, the entry that precedes the leader's new entries.
+
+    If it does, this log and the leader's log are identical up to that entry (Section 3.5).
+    """
     return state.log.holds(prev)
 
 
 def on_message_arriving(state: RaftState, sender: str) -> None:
-    """Take a part of a message from the leader for the heartbeat that waits behind it, and respond to that."""
+    """Treat a partly received message from the leader as a heartbeat, if the real heartbeat is overdue, and respond to it.
+
+    On a slow link, the real heartbeat is queued behind the large message that is still arriving.
+    """
     is_heartbeat_late = state.ticks_since_leader > state.settings.heartbeat_interval_ticks
     if sender == state.leader_id and is_heartbeat_late and not state.contradicted_index:
         _follow(state, sender)
-        # Every log contains the position before the first entry, and the response confirms no entry and no read.
+        # Respond to a made-up heartbeat at index 0, which matches every log. That response acknowledges no entry and confirms no
+        # read.
         heartbeat = AppendEntries(state.term, prev_log_index=0, prev_log_term=0, entries=(), leader_commit=0)
         _accept(state, sender, heartbeat, last_sent_index=0)
 
 
 def _check(state: RaftState, request: AppendEntries) -> None:
-    """Raise BadMessage for a request that no correct leader sends, so that the rest can rely on it (L15, L16)."""
+    """Raise BadMessage for a malformed request, such as one with a gap between its entries.
+
+    No correct leader sends such a request. The code that runs after this check relies on a well-formed request.
+    """
     index, term = request.prev_log_index, request.prev_log_term
     if index < 0 or request.leader_commit < 0:
         raise BadMessage("an index is negative")
@@ -87,9 +105,10 @@ def _check(state: RaftState, request: AppendEntries) -> None:
 
 
 def _check_configuration(state: RaftState, configuration: Configuration) -> None:
-    """Raise BadMessage for an invalid configuration, and on a voter with an empty log.
+    """Raise BadMessage if the configuration is invalid, or if it lists this node as a voter although the node's log is empty.
 
-    Voters have caught up before they became voters. So this one has lost its disk, and must not accept anything (D19).
+    A node becomes a voter only after it has caught up with the log. So a voter with an empty log has lost its disk, and must not
+    accept entries or snapshots.
     """
     is_wiped = state.log.last_index == 0 and state.node_id in configuration.voters
     if is_wiped:
@@ -101,16 +120,20 @@ def _check_configuration(state: RaftState, configuration: Configuration) -> None
 
 
 def _check_not_contradicted(state: RaftState, theirs: EntryId, leader_commit: int) -> None:
-    """Raise BadMessage, now and for ever, if an entry of the leader shows that it has committed other entries than this node.
+    """Raise BadMessage if the leader's entry `theirs` shows that the leader and this node have committed different entries.
 
-    That is impossible unless other members have lost data, so this log may be the only good one (D25). A conflict with entries
-    that the leader has not committed proves nothing: it may have been deposed by a term that this node has lost in a crash.
+    The conflict is stored in `state.contradicted_index`, and every later call raises, too. Such a conflict is only possible if
+    other members have lost data, so this node's log may be the only correct copy.
+
+    A conflict with entries that the leader has not committed proves nothing. That leader may have been deposed in a later term,
+    and this node may have lost its record of that term in a crash.
     """
     index = min(theirs.index, state.commit_index)
     if 0 < index <= leader_commit and not state.contradicted_index:
         known_index = max(index, state.log.base.index)
         known_term = state.log.term_at(known_index)
-        # Terms never decrease within a log.
+        # Terms never decrease within a log. So the logs conflict if the leader has a higher term at the same or an earlier index,
+        # or a lower term at the same or a later index.
         if (theirs.index <= known_index and theirs.term > known_term) or (
             theirs.index >= known_index and theirs.term < known_term
         ):
@@ -120,21 +143,23 @@ def _check_not_contradicted(state: RaftState, theirs: EntryId, leader_commit: in
 
 
 def _check_same_command(state: RaftState, theirs: Entry) -> None:
-    """Raise BadMessage if this log has another command with the same index and term.
+    """Raise BadMessage if the leader's entry `theirs` differs in content from this node's entry with the same index and term.
 
-    Members that have lost data can elect a second leader for a term. The consistency check does not notice that (D25).
+    This can happen if members that have lost data elect a second leader for the same term. Raft's consistency check does not
+    detect it, because it compares only indexes and terms.
     """
     ours = state.log.entry_at(theirs.index)
-    # Releases may encode the same configuration differently.
+    # Compare the kind and the command, not the encoded lines: two hraft releases may encode the same configuration differently.
     if ours.kind is not theirs.kind or ours.command != theirs.command:
         state.contradicted_index = theirs.index
         raise BadMessage(f"the leader has another entry {theirs.index} of term {theirs.term} than this node")
 
 
 def _append(state: RaftState, entries: tuple[Entry, ...]) -> None:
-    """Skip entries that the log has, drop a conflicting suffix, and append the rest.
+    """Append the leader's entries. Skip those that the log already has, and truncate the log at the first conflicting entry.
 
-    A delayed, shorter request drops nothing (L9). Committed entries are never replaced (L10).
+    Only a conflict truncates the log, so a delayed request with fewer entries removes nothing. Raises BadMessage instead of
+    replacing a committed entry.
     """
     log = state.log
     for position, entry in enumerate(entries):
@@ -154,7 +179,11 @@ def _append(state: RaftState, entries: tuple[Entry, ...]) -> None:
 
 
 def _accept(state: RaftState, leader: str, request: AppendEntries, last_sent_index: int) -> None:
-    """Acknowledge what is persisted. A heartbeat is answered at once, with what is persisted by now (L6)."""
+    """Send the leader a successful response, which acknowledges only persisted entries.
+
+    If the request has entries, the response is sent after they are persisted. The response to a heartbeat does not wait for
+    entries, and acknowledges those that are persisted so far. It only waits if the term or vote is not yet persisted.
+    """
     if request.entries:
         state.send_after_persist(leader, _response(state, request, success=True, match_index=last_sent_index))
         return
@@ -167,7 +196,11 @@ def _accept(state: RaftState, leader: str, request: AppendEntries, last_sent_ind
 
 
 def _refuse(state: RaftState, leader: str, request: AppendEntries) -> None:
-    """Refuse with a hint: continue after a log that is too short, or before the conflicting term (L13)."""
+    """Reject an AppendEntries, with a hint that shows the leader from which index to resend.
+
+    If this log is too short, the hint is the index after its last entry. Otherwise the hint is the conflicting term, and the
+    first index of that term in this log.
+    """
     if request.prev_log_index > state.log.last_index:
         conflict_index, conflict_term = state.log.last_index + 1, 0
     else:
@@ -199,14 +232,21 @@ def _response(
 
 
 def refuse_stale(state: RaftState, leader: str, request: AppendEntries | InstallSnapshot) -> None:
-    """Report the present term to a leader of an earlier one. Otherwise a node at a later term could never rejoin (E15)."""
+    """Reject a request from a leader of an earlier term, with a response that carries this node's term.
+
+    The response makes that leader step down. Without it, a node whose term is ahead of the leader's could never rejoin the
+    cluster.
+    """
     prev_log_index = request.prev_log_index if isinstance(request, AppendEntries) else 0
     response = AppendEntriesResponse(state.term, False, prev_log_index, last_log_index=state.log.last_index)
     state.outbox.send(leader, response)
 
 
 def on_install_snapshot(state: RaftState, leader: str, request: InstallSnapshot) -> None:
-    """Replace the log with a complete snapshot. Entries after it are kept only if the log contains its last entry (S4)."""
+    """Install a snapshot that has been completely received from the leader.
+
+    If the log contains the snapshot's last entry, the entries after it are kept. Otherwise the whole log is dropped.
+    """
     snapshot = request.snapshot
     if snapshot.index <= 0 or not 0 < snapshot.term <= request.term:
         raise BadMessage(f"no entry can be {snapshot.id}")
@@ -214,7 +254,7 @@ def on_install_snapshot(state: RaftState, leader: str, request: InstallSnapshot)
     _follow(state, leader)
     _check_not_contradicted(state, snapshot.id, snapshot.index)
     if state.persistence.is_installing:
-        return  # One at a time; the leader will repeat the request (S13).
+        return  # Only one snapshot is installed at a time. The leader will retry.
     if snapshot.index <= state.commit_index:
         state.send_after_persist(leader, InstallSnapshotResponse(state.term, state.commit_index))
         return

@@ -1,4 +1,4 @@
-"""Raft's invariants as code, named as in the dissertation's Figure 3.2. Tests and the simulator check them after every event."""
+"""Checks of Raft's invariants, named as in Figure 3.2 of the dissertation. Tests and the simulator run them after each event."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class Facts(msgspec.Struct, frozen=True):
-    """The state that `check_step` compares."""
+    """The part of a node's state that `check_step` compares before and after an event."""
 
     hard_state: HardState
     role: Role
@@ -25,7 +25,7 @@ class Facts(msgspec.Struct, frozen=True):
 
 
 def facts(state: RaftState) -> Facts:
-    """Return the state of a node for `check_step`, before or after an event."""
+    """Return a copy of the node state that `check_step` compares. Call this before and after an event."""
     leadership = state.leadership
     return Facts(
         hard_state=state.hard_state,
@@ -34,7 +34,7 @@ def facts(state: RaftState) -> Facts:
         commit_index=state.commit_index,
         applied_index=state.applied_index,
         last=state.log.last,
-        # The match index of a learner may decrease, if it has lost its log.
+        # Only voters are included, because a learner's match index decreases if the learner loses its log.
         match_indexes={
             peer: progress.match_index
             for peer, progress in (leadership.progress if leadership else {}).items()
@@ -44,7 +44,7 @@ def facts(state: RaftState) -> Facts:
 
 
 def check_state(state: RaftState) -> None:
-    """Raise InvariantBroken unless this is a legal state of a node."""
+    """Raise InvariantBroken if the node's state is inconsistent."""
     log = state.log
     if not state.applied_index <= state.commit_index <= log.last_index:
         indexes = f"applied {state.applied_index} <= commit {state.commit_index} <= last {log.last_index}"
@@ -67,7 +67,7 @@ def check_state(state: RaftState) -> None:
 
 
 def check_step(before: Facts, after: Facts) -> None:
-    """Raise InvariantBroken unless one event can lead from one state to the other."""
+    """Raise InvariantBroken if Raft does not allow a single event to change a node's state from `before` to `after`."""
     require(after.hard_state.term >= before.hard_state.term, "the term fell")
     require(after.commit_index >= before.commit_index, "the commit index fell")
     require(after.applied_index >= before.applied_index, "the applied index fell")

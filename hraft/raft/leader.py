@@ -1,4 +1,7 @@
-"""The leader: its first entry, replication, the commit index, and leadership transfer (Sections 3.5, 3.6.2, 3.10, 10.2.1)."""
+"""The leader's part of Raft: starting a term, replicating the log, committing entries, and transferring leadership.
+
+See Sections 3.5, 3.6.2, 3.10 and 10.2.1 of Ongaro's dissertation.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,10 @@ from hraft.raft.types import (
 
 
 def become_leader(state: RaftState) -> None:
-    """Start to lead with a no-op, which lets entries of earlier terms be committed without a client's write (L3)."""
+    """Make this node the leader, and append a no-op entry.
+
+    Committing the no-op also commits the entries of earlier terms, so they do not have to wait for a client's write.
+    """
     state.role = Role.LEADER
     state.leader_id = state.node_id
     state.campaign = None
@@ -44,7 +50,7 @@ def append(
     command: bytes = b"",
     configuration: Configuration | None = None,
 ) -> EntryId:
-    """Append an entry of the present term to the leader's own log."""
+    """Append an entry of the current term to the leader's own log, and return its id."""
     entry = new_entry(state.log.last_index + 1, state.term, kind, command, configuration)
     state.append(entry)
     leadership.uncommitted_bytes += entry.size_bytes
@@ -52,7 +58,10 @@ def append(
 
 
 def follow_configuration(state: RaftState, leadership: Leadership) -> None:
-    """Track the progress of exactly the other members in force; learners have to catch up (Section 4.2.1)."""
+    """Update `leadership.progress` so that it tracks exactly the other members of the current configuration.
+
+    For each learner, also track whether it has caught up with the log, which it must do before it is promoted (Section 4.2.1).
+    """
     configuration = state.configuration
     for removed in [peer for peer in leadership.progress if not configuration.is_member(peer)]:
         del leadership.progress[removed]
@@ -66,7 +75,8 @@ def follow_configuration(state: RaftState, leadership: Leadership) -> None:
             progress.catch_up = None
         elif progress.catch_up is None:
             progress.catch_up = CatchUp(round_end_index=state.log.last_index)
-    # The new majority may be smaller, and removed voters no longer respond.
+    # Check the pending reads now. The new configuration may need fewer acknowledgements for a majority, and a removed voter will
+    # send no further response that would trigger this check.
     take_confirmed_reads(state, leadership)
 
 
@@ -74,7 +84,10 @@ def follow_configuration(state: RaftState, leadership: Leadership) -> None:
 
 
 def replicate(state: RaftState, leadership: Leadership) -> None:
-    """Send each follower the entries that it lacks. All entries that were appended since the last `Ready` share a message."""
+    """Send each follower the entries that it lacks.
+
+    This runs once per `RaftNode.ready` call, so the entries that were appended since the previous call are sent as a batch.
+    """
     last_index = state.log.last_index
     for peer, progress in leadership.progress.items():
         if progress.next_index <= last_index or progress.state is not ProgressState.REPLICATE:
@@ -82,7 +95,7 @@ def replicate(state: RaftState, leadership: Leadership) -> None:
 
 
 def heartbeat(state: RaftState, leadership: Leadership) -> None:
-    """Send every follower a message. This also resumes followers whose messages were lost."""
+    """Send every follower an AppendEntries. This also restarts replication to followers whose messages were lost."""
     for peer, progress in leadership.progress.items():
         progress.is_probe_sent = False
         if progress.state is ProgressState.PROBE:
@@ -92,7 +105,10 @@ def heartbeat(state: RaftState, leadership: Leadership) -> None:
 
 
 def announce_commit(state: RaftState, leadership: Leadership) -> None:
-    """Send the commit index to followers that are sent no entries which would carry it."""
+    """Send the current commit index, in a heartbeat, to each active follower in the REPLICATE state that was not sent it yet.
+
+    New entries carry the commit index, too, so this only affects followers that have been sent no entries since the last commit.
+    """
     for peer, progress in leadership.progress.items():
         is_streaming = progress.state is ProgressState.REPLICATE and progress.is_active
         if is_streaming and progress.sent_commit_index < state.commit_index:
@@ -100,16 +116,20 @@ def announce_commit(state: RaftState, leadership: Leadership) -> None:
 
 
 def confirm_leadership(state: RaftState, leadership: Leadership) -> None:
-    """Start the heartbeat round that waiting reads need, once an entry of this term is committed (Section 6.4, R1)."""
+    """Start a round of heartbeats that confirms this node's leadership for the waiting reads (Section 6.4).
+
+    Do nothing while an earlier round is still confirming reads, or before an entry of the current term is committed.
+    """
     if leadership.reads.confirming or state.commit_index < leadership.noop_index:
         return
     reads = leadership.reads
-    # When rounds follow each other quickly, the responses beyond a majority only delay the next one.
+    # If a round for reads has already started in this tick, send heartbeats only to the fastest voters that make a majority. When
+    # rounds follow each other so quickly, handling the additional responses would only delay the next round.
     asked = reads.quickest_peers(state.configuration.voters, state.node_id) if reads.has_round_in_tick else leadership.progress
     reads.has_round_in_tick, reads.unasked = True, []
     reads.start_confirming(state.commit_index)
     for peer, progress in leadership.progress.items():
-        # A read on a follower also waits for the commit index.
+        # Also send a heartbeat to a follower that lacks the latest commit index, because reads on that follower wait for it.
         if peer in asked or progress.sent_commit_index < state.commit_index:
             _send_heartbeat(state, leadership, peer, progress)
         else:
@@ -118,7 +138,11 @@ def confirm_leadership(state: RaftState, leadership: Leadership) -> None:
 
 
 def tick_reads(state: RaftState, leadership: Leadership) -> None:
-    """Ask the other followers, too, if a round is not confirmed yet. So a follower that fails delays reads by a tick at most."""
+    """If the last heartbeat round for reads is still unconfirmed, send a heartbeat to the followers that it skipped.
+
+    `confirm_leadership` may send a round to only the fastest followers. Because of this fallback, the failure of one of those
+    followers delays reads by at most one tick.
+    """
     reads = leadership.reads
     for peer in reads.unasked:
         if reads.confirming and peer in leadership.progress:
@@ -127,32 +151,41 @@ def tick_reads(state: RaftState, leadership: Leadership) -> None:
 
 
 def take_confirmed_reads(state: RaftState, leadership: Leadership) -> None:
-    """Move the reads that a majority has confirmed to the next `Ready`."""
+    """Queue the reads that a majority has confirmed, so that the next `RaftNode.ready` call returns them."""
     if leadership.reads.confirming:
         state.ready_reads.extend(leadership.reads.take_confirmed(state.configuration.voters, state.node_id))
 
 
 def _send_entries(state: RaftState, leadership: Leadership, peer: str, progress: Progress) -> None:
-    """Send entries, or a probe, until the follower has been sent everything or its window is full."""
+    """Send entries to a follower until it has been sent all of them, or until too many are unacknowledged.
+
+    In the PROBE state, send only one message, which tests whether the logs match. Send a snapshot instead if the follower's next
+    entry has been compacted.
+    """
     log, settings = state.log, state.settings
     if progress.next_index <= log.base.index:
-        # Even if the window is full: if its messages were lost, there will be no response to open it.
+        # The follower's next entry has been compacted, so send a snapshot. Do this even if the limit of unacknowledged messages
+        # is reached: if those messages were lost, no acknowledgement will ever arrive.
         _send_snapshot(state, peer, progress)
         return
-    # A probe is sent even if there are no entries.
+    # In the PROBE state, send a message even if there are no new entries: its response shows whether the logs match.
     while (progress.next_index <= log.last_index or progress.state is ProgressState.PROBE) and not progress.is_paused:
         entries = log.slice(progress.next_index, settings.append_entries_count, settings.append_bytes)
         if progress.state is ProgressState.PROBE and size_of(entries) > PROBE_BYTES:
-            entries = ()  # On a slow link, the copies of a large probe would queue up faster than they arrive.
+            # Send the probe without entries. Each heartbeat resends the probe, so on a slow link, copies of a large probe would
+            # queue up faster than they are delivered.
+            entries = ()
         _send_append_entries(state, leadership, peer, progress.next_index - 1, entries)
         progress.sent(progress.next_index - 1 + len(entries), size_of(entries), state.commit_index)
 
 
 def _send_heartbeat(state: RaftState, leadership: Leadership, peer: str, progress: Progress) -> None:
-    """Send an AppendEntries without entries. It names the entry before `next_index`, so that the response reveals a gap.
+    """Send a follower an AppendEntries without entries.
 
-    During a snapshot transfer it names the snapshot's last entry instead. The response then shows that the snapshot is
-    installed, even if the response to the snapshot itself was lost.
+    Its `prev_log_index` is the entry before `next_index`, so the follower rejects the heartbeat if it has missed entries.
+
+    During a snapshot transfer, `prev_log_index` is the snapshot's last entry instead. A successful response then shows that the
+    snapshot is installed, even if the InstallSnapshotResponse was lost.
     """
     is_snapshot = progress.state is ProgressState.SNAPSHOT
     prev_log_index = progress.snapshot_index if is_snapshot else progress.next_index - 1
@@ -178,7 +211,10 @@ def _send_append_entries(
 
 
 def _send_snapshot(state: RaftState, peer: str, progress: Progress) -> None:
-    """Send a snapshot, because the next entry is compacted away. It is large, so a peer that does not respond gets none."""
+    """Send a snapshot to a follower whose next entry has been compacted.
+
+    Snapshots are large, so none is sent to an unresponsive follower.
+    """
     if state.snapshot is None or progress.is_waiting or not progress.is_active:
         return
     progress.snapshot_sent(state.snapshot.index)
@@ -186,7 +222,10 @@ def _send_snapshot(state: RaftState, peer: str, progress: Progress) -> None:
 
 
 def on_append_entries_response(state: RaftState, peer: str, response: AppendEntriesResponse) -> None:
-    """Update a follower's progress. Any response of this term also confirms this node's leadership (Section 6.4)."""
+    """Update a follower's progress from its response.
+
+    A response of the current term, even a rejection, also confirms this node's leadership for pending reads (Section 6.4).
+    """
     leadership = state.leadership
     if leadership is None or peer not in leadership.progress:
         return
@@ -199,10 +238,15 @@ def on_append_entries_response(state: RaftState, peer: str, response: AppendEntr
         return
     progress.is_behind = response.is_behind
     if response.prev_log_index == 0 and response.last_log_index == progress.match_index:
-        progress.ticks_without_progress = 0  # A message is arriving, and all before is persisted: only the link is slow.
-    # A voter's log is never empty, and no log ends before what it has acknowledged. Otherwise that disk has lost entries
-    # (D19, D20). A delayed response can look the same. It was delayed if its request is older than what the
-    # follower has acknowledged since; otherwise the next response corrects it.
+        # The follower is still receiving a large message (see `follower.on_message_arriving`), and has persisted all earlier
+        # entries. Only the link is slow, so do not count the follower as stuck.
+        progress.ticks_without_progress = 0
+    # Detect a follower whose disk has lost entries, for example because it was erased or restored from an old backup. The signs
+    # are a log that ends before an entry that the follower acknowledged, or a voter with an empty log.
+    #
+    # A delayed response can also report such a short log. So a response that reports a non-empty log is not taken as a sign of
+    # loss if its request is older than the follower's latest acknowledgement (`is_timely` is false). If a delayed response passes
+    # that test, the follower's next response clears `is_wiped` again.
     is_voter = peer in state.configuration.voters
     has_lost = response.last_log_index < max(progress.match_index, int(is_voter))
     if has_lost or progress.is_wiped:
@@ -223,15 +267,19 @@ def on_append_entries_response(state: RaftState, peer: str, response: AppendEntr
 
 
 def _restart_learner(state: RaftState, leadership: Leadership, peer: str) -> None:
-    """Replicate everything to a learner that has lost its log. This is safe: its responses never counted for a commit."""
+    """Reset the progress of a learner that has lost its log, so that the whole log is replicated to it again.
+
+    This is safe, because a learner's acknowledgements never count towards a commit.
+    """
     progress = leadership.progress[peer] = Progress(state.log.last_index + 1, state.settings, CatchUp(state.log.last_index))
-    # An earlier, delayed response would claim entries that are lost, and might promote the learner.
+    # Ignore responses to all messages sent so far. A delayed response could acknowledge entries that the learner has lost, and
+    # the learner might then be promoted without them.
     progress.first_read_round = leadership.reads.round + 1
     progress.is_probe_sent = True
 
 
 def on_install_snapshot_response(state: RaftState, peer: str, response: InstallSnapshotResponse) -> None:
-    """Continue with the entries after the snapshot, which the follower has persisted."""
+    """Record that the follower has persisted a snapshot, so that replication continues with the entries after it."""
     leadership = state.leadership
     if leadership is None or peer not in leadership.progress:
         return
@@ -239,17 +287,21 @@ def on_install_snapshot_response(state: RaftState, peer: str, response: InstallS
         raise BadMessage(f"match index {response.match_index} is past the leader's log")
     progress = leadership.progress[peer]
     progress.ticks_since_contact = 0
-    # Its state machine must still load the snapshot. The response to the next heartbeat shows whether it has.
+    # The follower's state machine must still load the snapshot. The follower's next heartbeat response updates this flag.
     progress.is_behind = True
+    # A nonzero `first_read_round` means that the peer has lost its log as a learner. This response may date from before that
+    # loss, so it is not counted. The response to the next heartbeat shows which entries the peer has.
     if progress.first_read_round == 0:
         is_news = progress.acknowledged(response.match_index, response.match_index, state.log.base.index)
         if is_news and peer in state.configuration.voters:
             advance_commit(state, leadership)
-    # Otherwise the learner has lost its log, and this response may be older than that. The next heartbeat finds out.
 
 
 def _next_index_after(state: RaftState, response: AppendEntriesResponse) -> int:
-    """Return where to try next. Skips all entries of a conflicting term at once (Section 3.5, L13)."""
+    """Return the index from which to resend entries after a follower has rejected an AppendEntries.
+
+    The follower's conflict hint lets the leader skip all entries of a conflicting term in one step (Section 3.5).
+    """
     if response.conflict_term:
         ours = state.log.last_index_of_term(response.conflict_term, response.prev_log_index)
         if ours is not None:
@@ -258,9 +310,12 @@ def _next_index_after(state: RaftState, response: AppendEntriesResponse) -> int:
 
 
 def advance_commit(state: RaftState, leadership: Leadership) -> None:
-    """Commit what a majority of the voters has persisted. The leader's own disk counts like any other (Section 10.2.1, L4).
+    """Advance the commit index to the last entry that a majority of the voters has persisted.
 
-    Only entries of the present term are committed by counting replicas (Section 3.6.2, L1); earlier ones with them (L2).
+    The leader counts towards the majority like any other voter: only after it has persisted the entry (Section 10.2.1).
+
+    Only an entry of the current term is committed by counting replicas (Section 3.6.2). Committing it also commits all earlier
+    entries.
     """
     match_indexes = [
         state.persistence.persisted_index if voter == state.node_id else leadership.progress[voter].match_index
@@ -274,12 +329,19 @@ def advance_commit(state: RaftState, leadership: Leadership) -> None:
 
 
 def _is_of_own_term(state: RaftState, index: int) -> bool:
-    """Return whether an entry is of this leader's term. An older one can be replaced although a majority has it (Figure 3.7)."""
+    """Return whether the entry at `index` is from the leader's current term.
+
+    An entry from an earlier term can still be overwritten even if a majority has stored it (Figure 3.7).
+    """
     return state.log.term_at(index) == state.term
 
 
 def after_event(state: RaftState, leadership: Leadership) -> None:
-    """Continue what depends on progress or on the commit index: a transfer, or this leader's own removal (Section 4.2.2, M10)."""
+    """Continue a leadership transfer, or the leader's own removal, after a message or a completed disk write.
+
+    During a transfer, send TimeoutNow once the target has the whole log. If the leader's own removal from the cluster is now
+    committed, step down (Section 4.2.2).
+    """
     if leadership.transfer is not None:
         _send_timeout_now(state, leadership, leadership.transfer)
     if state.is_configuration_committed and state.node_id not in state.configuration.voters:
@@ -293,7 +355,11 @@ def after_event(state: RaftState, leadership: Leadership) -> None:
 
 
 def start_transfer(state: RaftState, target: str | None) -> None:
-    """Transfer leadership to `target`, or to the voter with the longest log. Raises NotLeader, ChangeRefused (T3, T6)."""
+    """Start a leadership transfer to `target`. None chooses the voter with the longest log among those that could lead.
+
+    Raises NotLeader if this node is not the leader. Raises ChangeRefused if a transfer is in progress, or if the target is this
+    node, is not a voter, or could not serve clients yet.
+    """
     leadership = state.leadership
     if leadership is None:
         raise NotLeader(state.leader_id)
@@ -314,25 +380,29 @@ def start_transfer(state: RaftState, target: str | None) -> None:
 
 
 def _best_target(state: RaftState, leadership: Leadership) -> str | None:
-    """Return the voter with the longest log among those that are ready to lead; None if there is none."""
+    """Return the voter with the longest log among the followers that respond and could serve clients; None if there is none."""
     progress, voters = leadership.progress, state.configuration.voters
     ready = [peer for peer in progress if peer in voters and progress[peer].reason_not_to_lead is None]
     return max(ready, key=lambda peer: progress[peer].match_index, default=None)
 
 
 def _send_timeout_now(state: RaftState, leadership: Leadership, transfer: Transfer) -> None:
-    """Ask the target to campaign once it has persisted the leader's whole log (T1)."""
+    """Send TimeoutNow, which makes the transfer's target start an election, if the target has persisted the whole log."""
     if transfer.is_timeout_now_sent or transfer.target not in leadership.progress:
         return
     progress = leadership.progress[transfer.target]
-    # A target that has lost its log would not campaign, and writes would wait until they time out (D19).
+    # Send nothing to a target that has lost its log (`is_wiped`). It would not start an election, and writes would wait until
+    # they time out.
     if progress.match_index == state.log.last_index and not progress.is_wiped:
         transfer.is_timeout_now_sent = True
         state.outbox.send(transfer.target, TimeoutNow(state.term))
 
 
 def tick_transfer(state: RaftState, leadership: Leadership) -> None:
-    """Repeat the TimeoutNow message periodically; after an election timeout, give up and accept writes again (T1)."""
+    """Advance a leadership transfer by one tick, and resend TimeoutNow once per heartbeat interval.
+
+    After an election timeout, abort the transfer, so that the leader accepts writes again.
+    """
     transfer = leadership.transfer
     if transfer is None:
         return
@@ -346,9 +416,10 @@ def tick_transfer(state: RaftState, leadership: Leadership) -> None:
 
 
 def transfer_if_behind(state: RaftState, leadership: Leadership) -> None:
-    """Transfer leadership away if this node was elected with a state machine that is behind, and still is.
+    """Transfer leadership to another voter if this leader has been unable to serve clients ever since its election.
 
-    It may have been the only node with the whole log. By now the others have received it.
+    A node whose state machine is behind can be elected because it is the only node with the whole log. After an election timeout,
+    the other voters should have received that log, so one of them can take over.
     """
     leadership.has_caught_up = leadership.has_caught_up or not state.is_behind
     is_early = leadership.ticks < state.settings.election_timeout_ticks

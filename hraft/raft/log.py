@@ -1,9 +1,10 @@
-"""The log in memory, the part of it that is persisted, and the configurations in it.
+"""The log in memory, and the tracking of which entries are persisted and which cluster configurations the log contains.
 
     base          first_index                    last
     (term, idx)   idx + 1, ............., idx + n
 
-`base` is the entry just before the first one that is kept. Its term is known; the entry itself is only in the snapshot.
+`base` identifies the entry just before the first one that the log keeps. The log stores only the term and index of that entry;
+its effect is contained in the snapshot.
 """
 
 from __future__ import annotations
@@ -31,11 +32,14 @@ _term = attrgetter("term")
 
 
 class Log:
-    """Contiguous entries after `base`, with terms that never decrease."""
+    """The log entries in memory. Their indexes are consecutive, and their terms never decrease.
+
+    `base` identifies the entry just before the first one in memory: the last compacted entry, or ORIGIN if nothing was compacted.
+    """
 
     def __init__(self, base: EntryId = ORIGIN, entries: Sequence[Entry] = ()) -> None:
         self.base = base
-        # Plain attributes, because each message reads them several times.
+        # `first_index` and `last_index` are attributes and not properties for speed: they are read several times per message.
         self.first_index = base.index + 1
         self.last_index = base.index
         self._entries: list[Entry] = []
@@ -61,7 +65,10 @@ class Log:
         return self._entries[index - self.first_index]
 
     def holds(self, entry_id: EntryId) -> bool:
-        """Return whether the log contains exactly this entry, or has it as its base: the consistency check of Section 3.5."""
+        """Return whether the log has an entry with this index and term: the consistency check of Section 3.5.
+
+        The last compacted entry, `base`, counts as part of the log.
+        """
         if not self.base.index <= entry_id.index <= self.last_index:
             return False
         return self.term_at(entry_id.index) == entry_id.term
@@ -93,7 +100,10 @@ class Log:
         self.base, self.first_index, self.last_index = base, base.index + 1, base.index
 
     def slice(self, first_index: int, entries_count: int, size_bytes: int) -> tuple[Entry, ...]:
-        """Return the entries from `first_index` on, within both limits, but always at least one if there is one (L15)."""
+        """Return consecutive entries from `first_index` on: at most `entries_count` entries and `size_bytes` bytes.
+
+        The first entry is returned even if it alone exceeds `size_bytes`, so that a large entry is never skipped.
+        """
         start = first_index - self.first_index
         if start < 0:
             raise InvariantBroken("the entries are compacted away")
@@ -114,20 +124,30 @@ class Log:
         return tuple(self._entries[start : start + last_index - first_index + 1])
 
     def first_index_of_term_at(self, index: int) -> int:
-        """Return the first entry of the term that the entry at `index` has: the follower's conflict hint (Section 3.5)."""
+        """Return the index of the first entry that has the same term as the entry at `index`.
+
+        A follower sends this index as a hint when it rejects an AppendEntries (Section 3.5).
+        """
         term = self.term_at(index)
         if index == self.base.index:
             return index
         return self.first_index + bisect_left(self._entries, term, hi=index - self.base.index, key=_term)
 
     def last_index_of_term(self, term: int, at_most: int) -> int | None:
-        """Return the last entry of a term up to `at_most`, or None: how the leader uses the conflict hint."""
+        """Return the index of the last entry of `term` at or before the index `at_most`, or None if there is none.
+
+        The leader uses this to find where to resend from, after a follower has reported a conflict in `term`.
+        """
         end = bisect_right(self._entries, term, hi=max(0, min(at_most, self.last_index) - self.base.index), key=_term)
         index = self.base.index + end
         return index if self.term_at(index) == term else None
 
     def first_index_to_keep(self, snapshot_index: int, entries_count: int, size_bytes: int) -> int:
-        """Return where to compact to after a snapshot, so that slightly slower followers do not need it (Section 5.1.3)."""
+        """Return the index of the first entry to keep when the log is compacted after a snapshot at `snapshot_index`.
+
+        The log keeps some entries that the snapshot covers: at most `entries_count` entries and `size_bytes` bytes. A follower
+        that lags slightly can then catch up without the snapshot (Section 5.1.3).
+        """
         index = min(snapshot_index, self.last_index)
         lowest = max(self.base.index, index - entries_count)
         room = size_bytes
@@ -140,14 +160,16 @@ class Log:
 
 
 class PersistenceTracker:
-    """Tracks which entries and which hard state must be saved, are being saved, and are persisted.
+    """Tracks which log entries, term and vote still need saving, which are being saved, and which are on disk.
 
-    One save is in flight at a time. Everything that promises durability is decided here, never by the log in memory
-    (Section 3.8, L4, L6, E3, E6). Truncation during a save is the ABA case:
+    Changes are written in batches (`Save`), and only one save is in flight at a time. Votes, acknowledgements and commits promise
+    that data is durable. So they depend on this tracker, never on the log in memory (Section 3.8).
 
-        1. Entries 5 to 7 of term 1 are submitted; the disk is slow.
-        2. Entry 5 of term 2, from a new leader, replaces them in memory.
-        3. The disk reports success. It holds the *old* entries 5 to 7, so nothing past 4 is persisted (L22).
+    The log can be truncated while a save is in flight, which is an ABA problem:
+
+    1. Entries 5 to 7 of term 1 are submitted to a slow disk.
+    2. A new leader's entry 5 of term 2 replaces them in memory.
+    3. The save completes. The disk holds the *old* entries 5 to 7, so only the entries up to 4 count as persisted.
     """
 
     def __init__(self, log: Log, hard_state: HardState) -> None:
@@ -157,25 +179,26 @@ class PersistenceTracker:
         self.in_flight: Save | None = None
         self.ticks_in_flight = 0
         self._number = 0
-        #: The last entry of the log that is in a save, in flight or done.
+        #: The index of the last entry that has been submitted for saving. Its save may be in flight or complete.
         self.submitted_index = log.last_index
         self._submitted_hard_state = hard_state
-        #: The last entry that the save in flight will persist: up to here the log has not changed since the save was submitted.
+        #: The index of the last entry that will count as persisted when the save in flight completes. Truncating the log lowers
+        #: it, because the save then contains entries that are not in the log any more.
         self._confirmable_index = log.last_index
         self._truncate_from: int | None = None
         self._install: Install | None = None
 
     @property
     def is_installing(self) -> bool:
-        """Whether a received snapshot is not yet persisted."""
+        """Whether a snapshot from the leader has been accepted, but its installation is not yet persisted."""
         return self._install is not None or (self.in_flight is not None and self.in_flight.install is not None)
 
     def is_idle(self, hard_state: HardState) -> bool:
-        """Return whether everything is persisted."""
+        """Return whether the whole log and `hard_state` are persisted, and no save is in flight."""
         return self.in_flight is None and not self._is_dirty(hard_state)
 
     def covering_save_number(self, hard_state: HardState) -> int:
-        """Return the number of the save that persists everything now in memory; 0 if all is persisted."""
+        """Return the number of the save after which the current log and `hard_state` will be on disk; 0 if they already are."""
         if self._is_dirty(hard_state):
             return self._number + 1
         return self._number if self.in_flight is not None else 0
@@ -183,13 +206,15 @@ class PersistenceTracker:
     def truncated(self, index: int) -> None:
         """Record that the log dropped the entry at `index` and all that follow it."""
         if index <= self.submitted_index:
-            self._truncate_from = index  # Lower than any earlier one, since what was submitted ends there.
+            # This overwrites any pending truncation point safely. The new index is always lower, because the earlier truncation
+            # lowered `submitted_index` to just before its own index.
+            self._truncate_from = index
             self.submitted_index = index - 1
         self._confirmable_index = min(self._confirmable_index, index - 1)
         self.persisted_index = min(self.persisted_index, index - 1)
 
     def installed(self, install: Install) -> None:
-        """Record that a received snapshot replaced the log up to its index, in memory."""
+        """Record that a snapshot from the leader has replaced the start of the log in memory. The next save persists this."""
         self._install = install
         if not install.keep_suffix:
             self._truncate_from = None
@@ -198,7 +223,7 @@ class PersistenceTracker:
             self.persisted_index = 0
 
     def next_save(self, hard_state: HardState) -> Save | None:
-        """Return everything that must be persisted as one step; None if there is nothing, or if a save is in flight."""
+        """Start a save: return all unsaved changes as one `Save`. Return None if there are none, or if a save is in flight."""
         if self.in_flight is not None or not self._is_dirty(hard_state):
             return None
         self._number += 1
@@ -216,7 +241,7 @@ class PersistenceTracker:
         return save
 
     def saved(self, number: int) -> Save | None:
-        """Record that a save is on disk, and return it; None unless it is the one in flight (L23)."""
+        """Record that the save with this number is on disk, and return that save. Return None if it is not the save in flight."""
         save = self.in_flight
         if save is None or save.number != number:
             return None
@@ -235,9 +260,10 @@ class PersistenceTracker:
 
 
 class ConfigurationHistory:
-    """The configurations in the log. The newest is in force as soon as it is appended (Section 4.1, M3).
+    """The cluster configurations in the log. The newest takes effect as soon as it is appended (Section 4.1).
 
-    Older ones are kept, back to that of the snapshot, because a truncation restores the previous one (M3, M4).
+    Truncating the log can remove the newest configuration, and the previous one then takes effect again. So older configurations
+    are kept, back to the one in the snapshot.
     """
 
     def __init__(self, snapshot: Snapshot | None, entries: Iterable[Entry]) -> None:
@@ -249,38 +275,44 @@ class ConfigurationHistory:
 
     @property
     def previous(self) -> Configuration:
-        """The configuration before `current`, if it is known. It is committed, since changes are made one at a time."""
+        """The configuration before `current`, or `current` itself if no earlier one is stored.
+
+        The earlier configuration is always committed, because a change can only start after the previous change is committed.
+        """
         return self._history[-2 if len(self._history) > 1 else -1][1]
 
     def appended(self, entry: Entry) -> None:
-        """Record a new entry. Only configurations after the current one matter."""
+        """Record an entry that was appended to the log. It is ignored unless it holds a configuration newer than `current`."""
         if entry.configuration is not None and entry.index > self.current_index:
             self._set([*self._history, (entry.index, entry.configuration)])
 
     def truncated(self, index: int) -> None:
-        """Restore the configuration as of before `index`, because the log dropped `index` and all after it."""
+        """Drop the configurations at `index` and later, because the log was truncated. The last one left takes effect."""
         kept = [item for item in self._history if item[0] < index]
         require(bool(kept), f"truncation from {index} drops the last configuration known")
         self._set(kept)
 
     def at(self, index: int) -> Configuration:
-        """Return the configuration that was in force as of an entry. Raises IndexError before the snapshot."""
+        """Return the configuration in effect at log index `index`. Raises IndexError for an index before the snapshot."""
         for position, configuration in reversed(self._history):
             if position <= index:
                 return configuration
         raise IndexError(f"no configuration is known as of entry {index}")
 
     def removal_index(self, node_id: str) -> int:
-        """Return the entry that removed a node, or the earliest one as of which the removal is known."""
+        """Return the index of the first stored configuration that lists this node as removed, or else `current_index`.
+
+        This is the entry that removed the node, or the snapshot's index if the snapshot covers that entry.
+        """
         return next((index for index, configuration in self._history if node_id in configuration.removed), self.current_index)
 
     def compacted(self, snapshot: Snapshot) -> None:
-        """Forget the configurations before the snapshot's."""
+        """Drop the configurations that are older than the one in the snapshot."""
         later = [item for item in self._history if item[0] > snapshot.index]
         self._set([(snapshot.index, snapshot.configuration), *later])
 
     def reset(self, snapshot: Snapshot) -> None:
-        """Forget all configurations but the snapshot's, which replaced the whole log."""
+        """Keep only the snapshot's configuration, because the snapshot has replaced the whole log."""
         self._set([(snapshot.index, snapshot.configuration)])
 
     def _set(self, history: list[tuple[int, Configuration]]) -> None:

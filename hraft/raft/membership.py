@@ -1,7 +1,10 @@
-"""Configuration changes, one voter at a time (Section 4.1): which are refused, and when a learner is promoted.
+"""Changes of the cluster membership, one voter at a time (Section 4.1).
 
-remove      the remaining voters must contain a quorum that responds and is caught up enough to commit at once (M9)
-promote     a learner that has caught up (M7): automatically, or by an operator if it is a replica
+A member is only removed if a majority of the remaining voters responds, and has caught up enough to commit new entries
+immediately.
+
+A learner is only promoted to a voter after it has caught up with the log. The leader promotes it automatically, unless the
+learner is a replica. Only an operator can promote a replica.
 """
 
 from __future__ import annotations
@@ -14,12 +17,13 @@ from hraft.raft.progress import Progress, ProgressState
 from hraft.raft.state import Leadership, RaftState
 from hraft.raft.types import Configuration, EntryId, EntryKind
 
-#: A voter whose log is further behind the leader's does not count towards the quorum when another voter is to be removed.
+#: Before it removes a member, the leader checks that the remaining voters still have a working majority. A voter that lags behind
+#: the leader by more than this many entries does not count towards that majority.
 CAUGHT_UP_ENTRIES_COUNT = 10_000
 
 
 def add_learner(state: RaftState, node_id: str, address: str, is_replica: bool = False) -> EntryId | None:
-    """Add a learner, or change a member's address; return None if nothing changes (M20)."""
+    """Add a learner, or change a member's address. Return the id of the configuration entry, or None if nothing changes."""
     leadership = _leadership(state)
     changed = state.configuration.with_learner(node_id, address, is_replica)
     if changed == state.configuration:
@@ -28,13 +32,13 @@ def add_learner(state: RaftState, node_id: str, address: str, is_replica: bool =
 
 
 def remove(state: RaftState, node_id: str) -> EntryId:
-    """Remove a member permanently. Refused if too few of the remaining voters respond and have caught up (M9)."""
+    """Remove a member permanently. Raises ChangeRefused if too few of the remaining voters respond and have caught up."""
     changed = check_removal(state, node_id)
     return _change(state, _leadership(state), changed)
 
 
 def check_removal(state: RaftState, node_id: str) -> Configuration:
-    """Return the configuration after the removal. Raises as `remove` does."""
+    """Check that a member can be removed, and return the configuration without it. Raises NotLeader, ChangeRefused."""
     leadership = _leadership(state)
     _check_possible(state, leadership)
     changed = state.configuration.without(node_id)
@@ -50,7 +54,10 @@ def check_removal(state: RaftState, node_id: str) -> Configuration:
 
 
 def promote(state: RaftState, node_id: str) -> EntryId | None:
-    """Make a learner a voter; return None if it is one. Refused while it would delay every commit (M7)."""
+    """Promote a learner to a voter. Return the id of the configuration entry, or None if the node is a voter already.
+
+    Raises ChangeRefused if the learner has not caught up, because as a voter it would delay every commit.
+    """
     leadership = _leadership(state)
     if node_id in state.configuration.voters:
         return None
@@ -65,13 +72,20 @@ def promote(state: RaftState, node_id: str) -> EntryId | None:
 
 
 def raise_feature_level(state: RaftState, level: int) -> EntryId:
-    """Let the members write what this feature level adds. All of them must support it. Raises NotLeader, ChangeRefused."""
+    """Append a configuration with a higher feature level, which lets the members write the commands that this level adds.
+
+    All members must support the level. Raises NotLeader, ChangeRefused.
+    """
     changed = msgspec.structs.replace(state.configuration, feature_level=level)
     return _change(state, _leadership(state), changed)
 
 
 def promote_caught_up_learner(state: RaftState, leadership: Leadership) -> None:
-    """Update each learner's catch-up rounds, and promote one that has caught up if a change is possible now (Section 4.2.1)."""
+    """Promote one learner that has caught up with the log, if a configuration change is possible now (Section 4.2.1).
+
+    First update each learner's catch-up round. A round ends when the learner has all entries that existed at its start. The
+    learner has caught up if the round took no longer than an election timeout.
+    """
     for progress in leadership.progress.values():
         rounds = progress.catch_up
         if rounds is None or progress.match_index < rounds.round_end_index:
@@ -87,7 +101,7 @@ def promote_caught_up_learner(state: RaftState, leadership: Leadership) -> None:
 
 
 def _reason_unavailable(state: RaftState, progress: Progress) -> str | None:
-    """Return why a voter could not help to commit the next entry at once, as part of an error message; None if it could."""
+    """Return why a voter could not acknowledge a new entry promptly, as a phrase for an error message; None if it could."""
     if not progress.is_active:
         return "does not respond"
     if not progress.is_match_known:
@@ -101,7 +115,11 @@ def _reason_unavailable(state: RaftState, progress: Progress) -> str | None:
 
 
 def _has_caught_up(state: RaftState, progress: Progress) -> bool:
-    """Return whether a learner's last round was fast and the present one still is (Section 4.2.1), and whether it could lead."""
+    """Return whether a learner has caught up enough to become a voter (Section 4.2.1).
+
+    Its last catch-up round must have taken no longer than an election timeout, and the current round must not have exceeded that
+    time either. The learner must also be responsive, and able to serve clients if it became the leader.
+    """
     rounds = progress.catch_up
     is_fast = rounds is not None and rounds.is_done and rounds.ticks <= state.settings.election_timeout_ticks
     return is_fast and progress.reason_not_to_lead is None
@@ -114,7 +132,10 @@ def _leadership(state: RaftState) -> Leadership:
 
 
 def _reason_to_wait(state: RaftState, leadership: Leadership) -> str | None:
-    """Return why no change is possible now: one at a time (M1), and none before this term has a committed entry (M2)."""
+    """Return why the configuration cannot be changed now, or None if it can.
+
+    Only one change may be uncommitted at a time, and a leader must commit an entry of its own term before it makes a change.
+    """
     if state.commit_index < leadership.noop_index:
         return "this leader has not yet committed an entry of its own term"
     if not state.is_configuration_committed:
@@ -131,7 +152,7 @@ def _check_possible(state: RaftState, leadership: Leadership) -> None:
 
 
 def _change(state: RaftState, leadership: Leadership, changed: Configuration) -> EntryId:
-    """Append a configuration, which is in force at once (M3)."""
+    """Append an entry with the configuration `changed`, which takes effect immediately, before it is committed."""
     _check_possible(state, leadership)
     entry_id = leader.append(state, leadership, EntryKind.CONFIGURATION, configuration=changed)
     leader.follow_configuration(state, leadership)

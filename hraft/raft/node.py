@@ -1,6 +1,7 @@
-"""`RaftNode`, the interface of the Raft core: events in, `Ready` out. See the package's documentation for how to use it.
+"""`RaftNode`, the interface of the Raft core. It receives events, and returns the resulting work as a `Ready` object.
 
-Deterministic: the same calls and the same results of `choose` give the same output.
+The docstring of `hraft.raft` shows how to use it. A node is deterministic: the same calls produce the same output, provided that
+its random source `choose` returns the same numbers.
 """
 
 from __future__ import annotations
@@ -44,14 +45,16 @@ from hraft.raft.types import (
     size_of,
 )
 
-#: A message whose term is further ahead than this is invalid: it would take thirty years with one election per second.
+#: A message is invalid if its term exceeds this node's term by more than this number. Even with one election per second, a
+#: cluster would need thirty years to get that far ahead.
 TERMS_AHEAD_COUNT = 1_000_000_000
 
 
-#: The most entries to apply in one `Ready`: after a restart a whole log is committed at once.
+#: The most committed entries that one `Ready` returns for applying. The limit matters after a restart, when the whole log becomes
+#: committed at once.
 _COMMITTED_ENTRIES_COUNT = 4096
 
-#: What handles a message of the present term.
+#: The handler for each message type. A handler is only called for messages of the node's current term.
 _HANDLERS: dict[type, Callable[[RaftState, str, Any], None]] = {
     AppendEntries: follower.on_append_entries,
     AppendEntriesResponse: leader.on_append_entries_response,
@@ -64,14 +67,21 @@ _HANDLERS: dict[type, Callable[[RaftState, str, Any], None]] = {
 
 
 def bootstrap_save(node_id: str, address: str, feature_level: int = FEATURE_LEVEL) -> Save:
-    """Return what the first node of a new cluster must persist before it starts: entry 1, a configuration with one voter."""
+    """Return the data that the first node of a new cluster must persist before it starts.
+
+    The data is log entry 1: a configuration in which this node is the only voter.
+    """
     configuration = Configuration(voters={node_id: address}, feature_level=feature_level)
     first = new_entry(1, 1, EntryKind.CONFIGURATION, configuration=configuration)
     return Save(number=0, hard_state=HardState(term=1), entries=(first,))
 
 
 class RaftNode:
-    """One member of a cluster."""
+    """The Raft state machine of one cluster member.
+
+    It does no I/O. The caller reports events with methods such as `tick`, `step` and `propose`. It then calls `ready`, which
+    returns the messages to send, the data to persist and the entries to apply.
+    """
 
     def __init__(
         self,
@@ -84,10 +94,13 @@ class RaftNode:
         entries: Sequence[Entry] = (),
         committed: EntryId = ORIGIN,
     ) -> None:
-        """Start from the recovered state. `choose(low, high)` returns any integer in [low, high]: the only source of randomness.
+        """Create a follower from the state that was recovered from disk.
 
-        `committed` is an entry that was committed before a restart. If the log contains it, the node can apply its log up to
-        there without a leader.
+        `choose(low, high)` must return an integer in [low, high]. It is the node's only source of randomness. `base` identifies
+        the entry just before `entries`.
+
+        `committed` identifies an entry that was committed before the restart. If the log contains that entry, the node can apply
+        the log up to it without waiting for a leader.
         """
         self.state = RaftState(node_id, settings, choose, hard_state, snapshot, base, entries)
         if self.state.log.holds(committed):
@@ -96,7 +109,7 @@ class RaftNode:
     # --- events ----------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """Count one tick of time."""
+        """Advance the node's timers by one tick, which may trigger a heartbeat or an election."""
         state = self.state
         state.persistence.ticks_in_flight += 1
         if state.leadership is not None:
@@ -105,7 +118,10 @@ class RaftNode:
             election.tick(state)
 
     def step(self, envelope: Envelope) -> str | None:
-        """Handle one message from a peer. Return why it was dropped, or None; no message can make this raise."""
+        """Handle one message from a peer. Return the reason if the message was dropped as invalid, and otherwise None.
+
+        No message can make this method raise an exception.
+        """
         state, sender = self.state, envelope.sender
         state.decision = ""
         if envelope.to != state.node_id or sender == state.node_id:
@@ -117,9 +133,10 @@ class RaftNode:
         return None
 
     def _step(self, sender: str, message: Message) -> None:
-        """Apply the rules for terms (Section 3.3), then handle the message."""
+        """Compare the message's term with this node's term (Section 3.3), then pass the message to its handler."""
         state, term = self.state, self.state.term
-        # A single message must not use up the terms: no leader could ever be elected again.
+        # Reject a huge jump in the term. Otherwise one message could raise the term to the largest value that can be stored, and
+        # no leader could ever be elected again.
         if not 0 < message.term <= term + TERMS_AHEAD_COUNT:
             raise BadMessage(f"term {message.term} is implausible after term {term}")
         if state.contradicted_index and not isinstance(message, AppendEntries):
@@ -132,7 +149,9 @@ class RaftNode:
             return
         if isinstance(message, RequestVote) and not message.leadership_transfer and state.has_leader_contact:
             explain_vote(state, sender, message)
-            return  # Leader stickiness: not even the term is adopted (Section 4.2.3, E17).
+            # Leader stickiness (Section 4.2.3): a node that has recently had contact with a leader ignores the vote request, and
+            # does not even adopt its term.
+            return
         if message.term != term and not self._accept_other_term(sender, message):
             return
         _HANDLERS[type(message)](state, sender, message)
@@ -140,7 +159,10 @@ class RaftNode:
             leader.after_event(state, state.leadership)
 
     def _accept_other_term(self, sender: str, message: Message) -> bool:
-        """Adopt a later term, and refuse an earlier term (Section 3.3). Return whether the message is to be handled."""
+        """Handle a term that differs from this node's term (Section 3.3). Return whether the message should be processed.
+
+        If the message has a later term, this node becomes a follower in that term. If it has an earlier term, it is rejected.
+        """
         if message.term < self.state.term:
             self._refuse_stale(sender, message)
             return False
@@ -149,7 +171,7 @@ class RaftNode:
         return True
 
     def _refuse_stale(self, sender: str, message: Message) -> None:
-        """Answer requests of an earlier term with the present one; ignore responses (E4, L23)."""
+        """Reject a request from an earlier term, with a response that carries the current term. Ignore a stale response."""
         if isinstance(message, (AppendEntries, InstallSnapshot)):
             follower.refuse_stale(self.state, sender, message)
         elif isinstance(message, RequestVote):
@@ -157,7 +179,7 @@ class RaftNode:
             self.state.outbox.send(sender, RequestVoteResponse(self.state.term, False))
 
     def saved(self, number: int) -> None:
-        """Record that a save is on disk. Ignores any number but that of the save in flight."""
+        """Record that the `Save` with this number is on disk. The call is ignored unless that save is the one in progress."""
         state = self.state
         save = state.persistence.saved(number)
         if save is None:
@@ -169,9 +191,9 @@ class RaftNode:
             leader.after_event(state, state.leadership)
 
     def compacted(self, snapshot: Snapshot, first_index: int) -> None:
-        """Drop entries below `first_index`, because a snapshot of this node's own is on disk (S2).
+        """Record that this node has written `snapshot` to disk, and drop the log entries before `first_index`.
 
-        Ignored if a newer snapshot is known (S15).
+        The call is ignored if the node already has a snapshot that is at least as recent.
         """
         state = self.state
         if snapshot.index <= state.snapshot_index:
@@ -182,17 +204,19 @@ class RaftNode:
         state.log.compact(min(first_index, snapshot.index + 1, state.persistence.persisted_index + 1))
 
     def set_behind(self, is_behind: bool) -> None:
-        """Set whether the state machine must still load a received snapshot or apply many committed entries, or the disk is full.
+        """Set whether this node is "behind", which means that it could not serve clients if it became the leader.
 
-        Such a node could not serve clients. So it leaves leadership and promotion to other nodes, if possible. Its votes and
-        acknowledgements do not change.
+        A node is behind while its state machine must still load a received snapshot or apply many committed entries, and while
+        its disk is full. Such a node lets other nodes become the leader if possible, and it is not promoted from learner to
+        voter. It still votes and acknowledges entries as usual.
         """
         self.state.is_behind = is_behind
 
     def message_arriving(self, sender: str) -> None:
-        """Record that a part of a message has arrived. That is contact: on a slow link, heartbeats or responses wait behind it.
+        """Record that part of a message from `sender` has arrived, and count that as contact with the sender.
 
-        It confirms no read and no lease, because it does not show when it was sent.
+        On a slow link, heartbeats and their responses are queued behind a large message, so the sender would otherwise seem
+        unresponsive. A partial message confirms no read and extends no leader lease, because it does not show when it was sent.
         """
         state = self.state
         if state.leadership is None:
@@ -201,14 +225,16 @@ class RaftNode:
             state.leadership.progress[sender].ticks_since_contact = 0
 
     def leader_disconnected(self) -> None:
-        """(follower) Record that there is no connection to the leader, so that the election begins sooner."""
+        """Record that this follower has no connection to the leader, so that it starts an election sooner."""
         if self.state.role is Role.FOLLOWER:
             election.leader_disconnected(self.state)
 
     def check_read_index(self, read_index: int, commit_index: int) -> None:
-        """(follower) Compare the leader's read index with the commit index that this node had when it asked for that.
+        """Check on a follower that the read index from the leader is not lower than the follower's own commit index.
 
-        A lower read index shows that the leader lacks committed entries: see `contradicted_index`.
+        `commit_index` is the commit index that this node had when it requested the read index. A lower read index proves that the
+        leader lacks committed entries. This node then sets `contradicted_index`, which stops it from accepting entries and
+        voting.
         """
         state = self.state
         if read_index < commit_index and not state.contradicted_index:
@@ -216,22 +242,26 @@ class RaftNode:
             state.become_follower(state.term, state.leader_id if state.leadership is None else None)
 
     def snapshot_progressed(self, peer: str, snapshot_index: int) -> None:
-        """(leader) Record that a snapshot is being sent to `peer`. Repeat this within each election timeout.
+        """Record on the leader that the transfer of a snapshot to `peer` is making progress.
 
-        The log is kept from that snapshot on, see `first_index_needed`.
+        Call this at least once per election timeout, or the transfer counts as failed. During the transfer, the leader keeps the
+        log entries after `snapshot_index` (see `first_index_needed`).
         """
         if self.state.leadership is not None and peer in self.state.leadership.progress:
             self.state.leadership.progress[peer].snapshot_progressed(snapshot_index)
 
     def snapshot_failed(self, peer: str) -> None:
-        """(leader) Record that a snapshot could not be sent to `peer`."""
+        """Record on the leader that the transfer of a snapshot to `peer` has failed."""
         if self.state.leadership is not None and peer in self.state.leadership.progress:
             self.state.leadership.progress[peer].snapshot_failed()
 
     # --- requests to the leader ------------------------------------------------------------------
 
     def propose(self, command: bytes) -> EntryId:
-        """Append a command (one JSON text on one line). Raises NotLeader, ProposalDropped: then nothing was done."""
+        """Append a command to the leader's log, and return the id of the new entry. The command must be one line of JSON.
+
+        Raises NotLeader or ProposalDropped. In both cases nothing was appended.
+        """
         state, leadership = self.state, self.state.leadership
         if leadership is None:
             raise NotLeader(state.leader_id)
@@ -249,7 +279,10 @@ class RaftNode:
         return leader.append(state, leadership, EntryKind.COMMAND, command)
 
     def read_index(self, read_id: int) -> None:
-        """Request a linearizable read (Section 6.4). The result is in `Ready.reads`. Raises NotLeader, ReadFailed."""
+        """Request a linearizable read (Section 6.4). The result appears under `read_id` in the `reads` of a later `Ready`.
+
+        Raises NotLeader, or ReadFailed if too many reads are waiting.
+        """
         state, leadership = self.state, self.state.leadership
         if leadership is None:
             raise NotLeader(state.leader_id)
@@ -262,7 +295,7 @@ class RaftNode:
         return membership.add_learner(self.state, node_id, address, is_replica)
 
     def promote(self, node_id: str) -> EntryId | None:
-        """Make a learner that has caught up a voter; return None if it is one. Raises NotLeader, ChangeRefused."""
+        """Promote a caught-up learner to a voter. Return None if it is a voter already. Raises NotLeader, ChangeRefused."""
         return membership.promote(self.state, node_id)
 
     def remove(self, node_id: str) -> EntryId:
@@ -270,11 +303,11 @@ class RaftNode:
         return membership.remove(self.state, node_id)
 
     def check_removal(self, node_id: str) -> None:
-        """Raise as `remove` would, without removing anything."""
+        """Raise the exception that `remove` would raise for this member, if any, without removing the member."""
         membership.check_removal(self.state, node_id)
 
     def raise_feature_level(self, level: int) -> EntryId:
-        """Raise the feature level of the cluster. All members must support it. Raises NotLeader, ChangeRefused."""
+        """Increase the cluster's feature level. All members must support the new level. Raises NotLeader, ChangeRefused."""
         return membership.raise_feature_level(self.state, level)
 
     def transfer(self, target: str | None = None) -> None:
@@ -284,7 +317,7 @@ class RaftNode:
     # --- output ----------------------------------------------------------------------------------
 
     def ready(self) -> Ready | None:
-        """Return what to do now, or None if there is nothing."""
+        """Return the caller's pending work: messages to send, data to persist, entries to apply. None if there is no work."""
         state, leadership = self.state, self.state.leadership
         if leadership is not None:
             if leadership.reads.waiting:
@@ -307,7 +340,7 @@ class RaftNode:
 
     @property
     def decision(self) -> str:
-        """The vote or the repair of the log that the last `step` has made, in words. Usually empty."""
+        """A human-readable explanation if the last `step` handled a vote request or dropped log entries. Usually empty."""
         return self.state.decision
 
     @property
@@ -324,13 +357,16 @@ class RaftNode:
 
     @property
     def known_leader_id(self) -> str | None:
-        """The leader, if it is a member in this node's configuration, which has its address (C6)."""
+        """The leader's id, or None if there is no leader or this node's configuration does not list it.
+
+        Requests can only be forwarded to a listed leader, because its address comes from the configuration.
+        """
         leader_id = self.state.leader_id
         return leader_id if leader_id is not None and self.configuration.is_member(leader_id) else None
 
     @property
     def is_transferring(self) -> bool:
-        """(leader) Whether this node is transferring its leadership, and accepts no commands."""
+        """Whether this node is a leader that is transferring its leadership. It rejects commands during the transfer."""
         return self.state.leadership is not None and self.state.leadership.transfer is not None
 
     @property
@@ -339,7 +375,10 @@ class RaftNode:
 
     @property
     def contradicted_index(self) -> int:
-        """An index at which a leader has committed another entry than this node, or 0. Other members have lost data (D25)."""
+        """A log index at which a leader's committed entry differs from this node's entry, or 0 if there is no such conflict.
+
+        Such a conflict means that other members have lost data.
+        """
         return self.state.contradicted_index
 
     @property
@@ -348,7 +387,7 @@ class RaftNode:
 
     @property
     def configuration(self) -> Configuration:
-        """The configuration in force: the last one appended, committed or not (Section 4.1)."""
+        """The cluster configuration in effect: the last one appended to the log, even if it is uncommitted (Section 4.1)."""
         return self.state.configuration
 
     @property
@@ -357,31 +396,40 @@ class RaftNode:
 
     @property
     def is_installing_snapshot(self) -> bool:
-        """Whether a received snapshot is not yet persisted."""
+        """Whether a snapshot from the leader has been accepted, but its installation is not yet persisted."""
         return self.state.persistence.is_installing
 
     @property
     def last_committed_on_disk(self) -> EntryId:
-        """The last entry that is both committed and persisted here; ORIGIN while a received snapshot is being installed."""
+        """The last entry that is both committed and on this node's disk; ORIGIN while a received snapshot is being installed."""
         log = self.state.log
         index = min(self.state.commit_index, self.state.persistence.persisted_index)
         return EntryId(log.term_at(index), index) if index >= log.base.index else ORIGIN
 
     @property
     def last_command_index(self) -> int:
-        """The last entry that may change the state machine: a command, or else the last committed entry."""
+        """The index of the last entry that may change the state machine.
+
+        This is the index of the last uncommitted command, or the commit index if no command is uncommitted.
+        """
         state = self.state
         uncommitted = reversed(state.log.between(state.commit_index + 1, state.log.last_index))
         return next((entry.index for entry in uncommitted if entry.kind is EntryKind.COMMAND), state.commit_index)
 
     @property
     def read_round(self) -> int:
-        """(leader) The number of the last heartbeat round. Messages of an earlier `Ready` belong to earlier rounds."""
+        """The number of the leader's latest heartbeat round, or 0 if this node is not the leader.
+
+        The messages of an earlier `Ready` were sent before any round that starts later.
+        """
         return 0 if self.state.leadership is None else self.state.leadership.reads.round
 
     @property
     def confirmed_round(self) -> int:
-        """(leader) The last round that a majority has answered. No other leader was elected before that round began."""
+        """The last heartbeat round that a majority has acknowledged, or 0 if this node is not the leader.
+
+        The acknowledgements prove that no newer leader was elected before that round began.
+        """
         state = self.state
         if state.leadership is None:
             return 0
@@ -389,10 +437,15 @@ class RaftNode:
 
     @property
     def may_hold_lease(self) -> bool:
-        """(leader) Whether a confirmed round prevents other elections for an election timeout (Section 6.4.1).
+        """Whether this node is a leader that may rely on a leader lease for reads (Section 6.4.1).
 
-        Not before this term has a committed entry. Not after a leadership transfer, whose target ignores leader stickiness.
-        And not while this leader is being removed, since the last voter may have no contact with it.
+        The lease assumes that no other leader is elected for an election timeout after a heartbeat that a majority acknowledged.
+        The leader must not rely on a lease in these cases:
+
+        - No entry of its term is committed yet.
+        - It has started a leadership transfer in this term. Voters vote for the transfer's target even if they have just had
+          contact with the leader.
+        - It is being removed from the cluster. The last remaining voter may have no contact with it.
         """
         state, leadership = self.state, self.state.leadership
         if leadership is None or leadership.has_transferred or state.commit_index < leadership.noop_index:
@@ -401,24 +454,29 @@ class RaftNode:
 
     @property
     def wiped_peers(self) -> tuple[str, ...]:
-        """(leader) Followers whose logs end before what they had acknowledged: their disks have lost entries (D19, D20)."""
+        """The followers that have lost data: their logs end before an entry that they acknowledged. Empty on a non-leader."""
         leadership = self.state.leadership
         return () if leadership is None else tuple(peer for peer, progress in leadership.progress.items() if progress.is_wiped)
 
     def term_at(self, index: int) -> int:
-        """Return the term of an entry in the log or at its base. Raises Compacted, IndexError."""
+        """Return the term of an entry in the log, or of the last compacted entry. Raises Compacted, IndexError."""
         return self.state.log.term_at(index)
 
     def first_index_to_keep(self, kept_entries_count: int, kept_bytes: int, snapshot_index: int) -> int:
-        """Return where the log may begin after a snapshot at `snapshot_index`, if so much of it is to be kept."""
+        """Return the index of the first log entry to keep after a snapshot at `snapshot_index`.
+
+        Of the entries that the snapshot covers, at most `kept_entries_count` entries and `kept_bytes` bytes are kept.
+        """
         return self.state.log.first_index_to_keep(snapshot_index, kept_entries_count, kept_bytes)
 
     def first_index_needed(self, snapshot_index: int, entries_count: int, size_bytes: int) -> int:
-        """(leader) Return the first entry that a follower still needs from the log, at most `snapshot_index` + 1.
+        """Return the first index that a follower still needs from the leader's log, but at most `snapshot_index` + 1.
 
-        A follower that receives a snapshot needs the entries after it. If they were compacted meanwhile, it would need the next
-        snapshot, and while clients write it might never catch up. Followers that would need more than `entries_count` entries
-        or `size_bytes` bytes of what the snapshot at `snapshot_index` covers are not considered.
+        A follower that is receiving a snapshot needs the entries after that snapshot. If the leader compacted them during the
+        transfer, the follower would need another snapshot, and under constant writes it might never catch up.
+
+        `snapshot_index` is the last entry of the leader's new snapshot. A follower is ignored if it needs more than
+        `entries_count` entries or `size_bytes` bytes from the part of the log that the new snapshot covers.
         """
         log, leadership = self.state.log, self.state.leadership
         followers = () if leadership is None else leadership.progress.values()
@@ -430,7 +488,7 @@ class RaftNode:
         return snapshot_index + 1
 
     def status(self) -> NodeStatus:
-        """Return a snapshot of this node's state, which does not change later."""
+        """Return a copy of this node's current state. Later events do not change the copy."""
         state = self.state
         progress = {} if state.leadership is None else state.leadership.progress
         return NodeStatus(
@@ -460,7 +518,7 @@ class RaftNode:
 
 
 def _tick_leader(state: RaftState, leadership: Leadership) -> None:
-    """Count one tick of a leader: step down, or do what is due (Sections 3.5, 6.2)."""
+    """Advance a leader's timers by one tick. Step down if necessary, or else do the periodic work (Sections 3.5, 6.2)."""
     for progress in leadership.progress.values():
         progress.tick()
     active = {peer for peer, progress in leadership.progress.items() if progress.is_active}
@@ -480,11 +538,13 @@ def _tick_leader(state: RaftState, leadership: Leadership) -> None:
 
 
 def _may_keep_leading(state: RaftState, active: set[str]) -> bool:
-    """Return whether this node should keep its leadership, given the peers that responded within an election timeout.
+    """Return whether this node should remain the leader. `active` holds the peers that responded within an election timeout.
 
-    Check quorum: a leader steps down if no majority responds (Section 6.2, E16). So does one whose disk has stalled, but only
-    if the active voters can elect another leader without it (D15). Otherwise they would have to wait for the same disk to
-    save its vote, and clients would lose the outcome of their writes for nothing.
+    A leader steps down if no majority responds ("check quorum", Section 6.2).
+
+    A leader whose disk has stalled also steps down, but only if the active voters can elect another leader without its vote. If
+    they need its vote, the election would wait for the same stalled disk to save that vote. Stepping down would then gain
+    nothing, and clients would not learn the outcome of their pending writes.
     """
     voters = state.configuration.voters
     if state.is_disk_stalled and quorum.is_majority(active - {state.node_id}, voters):

@@ -1,13 +1,17 @@
-"""The leader's view of one follower: how far its log agrees, and how entries are sent to it.
+"""The leader's record of one follower: how much of the log the follower has, and how entries are sent to it.
 
-    PROBE      one message at a time, until the leader has found where the logs agree
-    REPLICATE  streaming: next_index runs ahead of match_index, within a window
-    SNAPSHOT   the next entry is compacted away; a snapshot is being sent, and nothing else
+For each follower, the leader is in one of three states:
 
-    PROBE --success--> REPLICATE --refusal--> PROBE --next entry compacted--> SNAPSHOT --arrived--> REPLICATE
-                                                                              SNAPSHOT --failed or timed out--> PROBE
+    PROBE      It sends one message at a time, until it has found the point where the two logs match.
+    REPLICATE  It streams entries without waiting for each response, up to a limit of unacknowledged messages and bytes.
+               So next_index runs ahead of match_index.
+    SNAPSHOT   It sends a snapshot and no entries, because the follower's next entry has been compacted.
 
-Invariant: 0 <= match_index < next_index. match_index never decreases (L8); a learner that has lost its log gets a new Progress.
+    PROBE --success--> REPLICATE --rejection--> PROBE --next entry compacted--> SNAPSHOT --installed--> REPLICATE
+                                                                                SNAPSHOT --failed or timed out--> PROBE
+
+Invariants: 0 <= match_index < next_index, and match_index never decreases, even if responses are late or reordered. If a learner
+loses its log, the leader replaces its Progress with a new one.
 """
 
 from __future__ import annotations
@@ -29,15 +33,21 @@ class ProgressState(Enum):
 
 
 class CatchUp(msgspec.Struct):
-    """A learner's catch-up rounds (Section 4.2.1). A round replicates what the log contained when the round began."""
+    """Tracks whether a learner has caught up with the leader's log (Section 4.2.1).
+
+    The learner catches up in rounds. A round ends when the learner has all entries that the leader's log contained at the start
+    of the round. The learner has caught up if a round takes no longer than an election timeout.
+    """
 
     round_end_index: int
+    #: The duration of the current round so far.
     ticks: int = 0
+    #: Whether the last completed round took no longer than an election timeout.
     is_done: bool = False
 
 
 class Progress:
-    """The replication state of one follower."""
+    """The leader's record of one follower: which entries the follower has, and which to send next."""
 
     __slots__ = (
         "_inflight",
@@ -62,51 +72,57 @@ class Progress:
     def __init__(self, next_index: int, settings: Settings, catch_up: CatchUp | None = None) -> None:
         self._settings = settings
         self.match_index = 0
-        #: Whether the follower has shown how much of this log it has. Until then, `match_index` is only a lower bound.
+        #: Whether the follower's responses have shown how much of the leader's log it has. Until then, `match_index` is only a
+        #: lower bound.
         self.is_match_known = False
         self.next_index = next_index
         self.state = ProgressState.PROBE
         self.is_probe_sent = False
         self.snapshot_index = 0
-        #: Time since the snapshot transfer last made progress.
+        #: The number of ticks since the snapshot transfer last made progress.
         self.snapshot_ticks = 0
         self.ticks_since_contact = 0
-        #: How long it has acknowledged no entry that it has received. It may answer heartbeats even if its disk is full.
+        #: The number of ticks for which entries have been in flight without the follower acknowledging a new one. This is
+        #: separate from `ticks_since_contact`, because a follower with a full disk may still answer heartbeats.
         self.ticks_without_progress = 0
         self.sent_commit_index = 0
-        #: Responses to earlier read rounds are ignored, because the learner has lost its log since.
+        #: The leader ignores responses to heartbeat rounds before this one. It is 0 unless the follower has lost its log as a
+        #: learner, which makes its older responses invalid.
         self.first_read_round = 0
-        #: Only learners catch up.
+        #: Tracks whether a learner has caught up enough to be promoted. None for a voter.
         self.catch_up = catch_up
-        #: Its log ends before what it had acknowledged. It is sent nothing, and its responses do not count (D19, D20).
+        #: Whether the follower has lost data: its log ends before an entry that it acknowledged. The leader sends such a follower
+        #: no entries and no snapshot, and does not count its responses.
         self.is_wiped = False
-        #: Whether its state machine must still load a snapshot or apply a backlog, as it last reported.
+        #: Whether the follower last reported that it could not serve clients as a leader: it must still load a snapshot or apply
+        #: a backlog of entries, or its disk is full.
         self.is_behind = False
-        #: Last index and size of each unacknowledged message.
+        #: For each unacknowledged message: the index of its last entry, and the size of its entries in bytes.
         self._inflight: deque[tuple[int, int]] = deque()
         self._inflight_bytes = 0
 
     @property
     def is_waiting(self) -> bool:
-        """Whether neither entries nor a snapshot may be sent before the next response or heartbeat."""
+        """Whether the leader must wait for the next response or heartbeat before it sends entries or a snapshot."""
         return self.is_wiped or self.is_probe_sent or self.state is ProgressState.SNAPSHOT
 
     @property
     def is_paused(self) -> bool:
-        """Whether no entries may be sent now (L17)."""
+        """Whether the leader must not send entries now, because `is_waiting` is true or too much is unacknowledged."""
         settings = self._settings
         is_full = len(self._inflight) >= settings.inflight_messages_count or self._inflight_bytes >= settings.inflight_bytes
         return self.is_waiting or is_full
 
     @property
     def is_active(self) -> bool:
-        """Whether it has responded within an election timeout, and its log is whole."""
+        """Whether the follower has responded within the last election timeout, and has not lost any of its log."""
         return self.ticks_since_contact < self._settings.election_timeout_ticks and not self.is_wiped
 
     def needed_index(self, first_index: int, last_index: int) -> int | None:
-        """Return the first entry that this follower needs from a log with these entries in order to catch up.
+        """Return the index of the first entry that the leader must keep so that this follower can catch up.
 
-        None if it has been sent everything, does not respond, or persists nothing that it is sent.
+        `first_index` and `last_index` are the bounds of the leader's log. Return None if the follower has been sent all entries,
+        is unresponsive, or does not persist the entries that it is sent.
         """
         if self.state is ProgressState.SNAPSHOT:
             return self.snapshot_index + 1
@@ -114,7 +130,9 @@ class Progress:
         if is_stuck or self.next_index > last_index:
             return None
         if self.state is ProgressState.PROBE or self.match_index + 1 < first_index:
-            return self.next_index  # Entries that were compacted on their way will still arrive.
+            # The entries before `next_index` are not needed. Those that are in flight will arrive even if the leader has
+            # compacted them since.
+            return self.next_index
         return self.match_index + 1
 
     @property
@@ -125,7 +143,7 @@ class Progress:
         return "is still loading a snapshot or applying a backlog, or its disk is full" if self.is_behind else None
 
     def tick(self) -> None:
-        """Count one tick. A snapshot transfer that neither progresses nor fails within an election timeout was lost."""
+        """Advance the timers by one tick. A snapshot transfer without progress for an election timeout counts as failed."""
         self.ticks_since_contact += 1
         self.ticks_without_progress = self.ticks_without_progress + 1 if self._inflight else 0
         self.snapshot_ticks += 1
@@ -135,7 +153,10 @@ class Progress:
             self.snapshot_failed()
 
     def sent(self, last_index: int, size_bytes: int, commit_index: int) -> None:
-        """Record a message with entries up to `last_index`; without entries that is `next_index - 1`."""
+        """Record that the leader has sent an AppendEntries whose last entry is `last_index`.
+
+        For a message without entries, `last_index` is `next_index - 1`.
+        """
         self.sent_commit_index = commit_index
         if self.state is ProgressState.PROBE:
             self.is_probe_sent = True
@@ -145,10 +166,13 @@ class Progress:
             self._inflight_bytes += size_bytes
 
     def acknowledged(self, match_index: int, prev_log_index: int, base_index: int) -> bool:
-        """Record that the follower has persisted everything up to `match_index`; return whether that is new.
+        """Record that the follower has persisted all entries up to `match_index`. Return whether its match index increased.
 
-        `prev_log_index` is that of the request: only a response to the current probe ends probing. The leader's log begins
-        after `base_index`: a follower that has reached it no longer needs a snapshot (S16).
+        `prev_log_index` comes from the request that the follower answered. Unless the match index increased, only a response to
+        the current probe ends the PROBE state.
+
+        `base_index` is the last entry that the leader has compacted. A follower that has reached it needs no snapshot, because
+        the leader's log contains all later entries.
         """
         self.is_match_known = True
         is_news = match_index > self.match_index
@@ -165,7 +189,10 @@ class Progress:
         return is_news
 
     def refused(self, prev_log_index: int, next_index: int) -> bool:
-        """Continue from `next_index`, because the follower lacks `prev_log_index`. Return False for a stale refusal (L14)."""
+        """Record that the follower rejected a request, because it has no matching entry at `prev_log_index`.
+
+        Go back to `next_index`, probe from there, and return True. If the rejection is stale, change nothing and return False.
+        """
         if self.state is ProgressState.SNAPSHOT or prev_log_index <= self.match_index:
             return False
         if self.state is ProgressState.PROBE and prev_log_index != self.next_index - 1:
@@ -174,19 +201,22 @@ class Progress:
         return True
 
     def snapshot_sent(self, snapshot_index: int) -> None:
-        self.is_match_known = True  # It has less than the snapshot.
+        self.is_match_known = True  # The follower's log is known to end before the snapshot's last entry.
         self._become(ProgressState.SNAPSHOT, self.next_index)
         self.snapshot_index = snapshot_index
         self.snapshot_ticks = 0
 
     def snapshot_progressed(self, snapshot_index: int) -> None:
-        """Record that a transfer progresses. Its snapshot may be newer than the one that was requested."""
+        """Record that the snapshot transfer has made progress.
+
+        The snapshot that is being sent may be newer than the one that the leader requested, so store its index, too.
+        """
         if self.state is ProgressState.SNAPSHOT:
             self.snapshot_index = snapshot_index
             self.snapshot_ticks = 0
 
     def snapshot_failed(self) -> None:
-        """Probe again from `match_index`, with the next heartbeat."""
+        """Record that the snapshot transfer has failed. The next heartbeat probes the follower's log again at `match_index`."""
         if self.state is ProgressState.SNAPSHOT:
             self._become(ProgressState.PROBE, self.match_index + 1)
             self.is_probe_sent = True

@@ -1,6 +1,7 @@
-"""Majorities: arithmetic over voters.
+"""Majority calculations for elections and for the commit index.
 
-match indexes of five voters, ranked:   9  7 [5] 5  3     a majority of three has reached 5
+For example, five voters have the match indexes 9, 7, 5, 5 and 3. The highest index that a majority (three voters) has reached is
+5.
 """
 
 from __future__ import annotations
@@ -31,12 +32,12 @@ def committed_index(match_indexes: Collection[int]) -> int:
 
 
 def is_majority(agreeing: Collection[str], voters: Collection[str]) -> bool:
-    """Return whether `agreeing` contains a majority of the voters. Other ids in it do not count (E5, M19)."""
+    """Return whether `agreeing` contains a majority of the voters. Non-voters in `agreeing`, such as learners, do not count."""
     return sum(voter in agreeing for voter in voters) >= majority_count(len(voters))
 
 
 def vote_result(voters: Collection[str], votes: Mapping[str, bool]) -> VoteResult:
-    """Count the votes of the voters; ignore the votes of others (E5)."""
+    """Return whether the election is won, lost or undecided. `votes` maps node ids to their votes; only voters count."""
     granted = sum(votes.get(voter) is True for voter in voters)
     refused = sum(votes.get(voter) is False for voter in voters)
     needed = majority_count(len(voters))

@@ -1,8 +1,14 @@
-"""Linearizable reads without a log entry (Section 6.4): the leader's commit index, once a majority has confirmed the leader.
+"""Linearizable reads that need no log entry (the ReadIndex algorithm of Section 6.4).
 
-A round is one heartbeat to the followers, with a number that is unique within the term (R3). It confirms the reads that arrived
-before it started (R2); later reads wait for the next round, so many reads share one. Periodic heartbeats are numbered as well.
-They confirm no reads, but show when a majority last accepted this node as the leader (Section 6.4.1).
+The leader records its commit index as the read index, and then confirms with a majority that it is still the leader. The read may
+be served once the state machine has applied the read index.
+
+The leader confirms its leadership with a round of heartbeats to the followers. Each round has a number that is unique within the
+term, so a late response to an earlier round cannot confirm a later read. A round confirms only the reads that arrived before it
+started. Later reads wait for the next round, so many reads share one round.
+
+The periodic heartbeats are numbered as rounds, too. No reads are assigned to those rounds, but they show when a majority last
+accepted this node as the leader, which lease reads depend on (Section 6.4.1).
 """
 
 from __future__ import annotations
@@ -14,20 +20,26 @@ from hraft.raft.types import ReadReady
 
 
 class ReadIndexRequests:
-    """(leader) The pending reads. At most one round is confirming some of them; the others wait for the next round."""
+    """The linearizable reads that wait for a majority to confirm that this node is still the leader.
+
+    The leader gets that confirmation from the responses to a numbered round of heartbeats. At most one round confirms reads at a
+    time. Reads that arrive meanwhile wait for the next round.
+    """
 
     def __init__(self) -> None:
+        #: The number of the latest heartbeat round.
         self.round = 0
-        #: Ids of the reads that wait for the next round.
+        #: The ids of the reads that wait for the next heartbeat round to start.
         self.waiting: list[int] = []
-        #: Ids of the reads that the current round confirms.
+        #: The ids of the reads whose heartbeat round has started, but has not been acknowledged by a majority yet.
         self.confirming: list[int] = []
         self._confirming_round = 0
         self._read_index = 0
-        #: The last round that each peer has answered, in the order of these responses.
+        #: The last heartbeat round that each peer has acknowledged. The peers are in the order in which those responses arrived.
         self._acknowledged: dict[str, int] = {}
-        #: Whether a round for reads has begun since the last tick, and the peers that the last one has left out.
+        #: Whether a heartbeat round for reads has started since the last tick.
         self.has_round_in_tick = False
+        #: The peers that were sent no heartbeat in the last round for reads.
         self.unasked: list[str] = []
 
     @property
@@ -38,30 +50,37 @@ class ReadIndexRequests:
         self.waiting.append(read_id)
 
     def begin_round(self) -> None:
-        """Number the next heartbeat."""
+        """Start a new heartbeat round. Each AppendEntries from now on carries its number."""
         self.round += 1
 
     def start_confirming(self, commit_index: int) -> None:
-        """Begin a round for the waiting reads. Call this only once an entry of the leader's own term is committed (R1)."""
+        """Start a heartbeat round for the waiting reads, with `commit_index` as their read index.
+
+        Call this only after an entry of the leader's current term is committed. Until then, its commit index may be too low.
+        """
         self.begin_round()
         self._confirming_round = self.round
         self._read_index = commit_index
         self.confirming, self.waiting = self.waiting, []
 
     def acknowledge(self, peer: str, read_round: int) -> None:
-        """Record that a peer has accepted this node as the leader after the round began."""
+        """Record that `peer` has accepted this node as the leader, in a response to a message of round `read_round`."""
         if self._acknowledged.get(peer, 0) < read_round <= self.round:
             self._acknowledged.pop(peer, None)
             self._acknowledged[peer] = read_round
 
     def quickest_peers(self, voters: Collection[str], leader_id: str) -> list[str]:
-        """Return just enough voters for a majority with the leader: those that were the first to answer the latest rounds."""
+        """Return the fewest voters that form a majority together with the leader, preferring the fastest.
+
+        The fastest voters are those that have acknowledged the most recent heartbeat round. Within a round, the earlier response
+        wins.
+        """
         ranked = [peer for peer in self._acknowledged if peer in voters]
         ranked.sort(key=self._acknowledged.__getitem__, reverse=True)
         return ranked[: quorum.majority_count(len(voters)) - (leader_id in voters)]
 
     def take_confirmed(self, voters: Collection[str], leader_id: str) -> tuple[ReadReady, ...]:
-        """Return and remove the reads of the current round if a majority of the voters has confirmed it."""
+        """Remove and return the reads in `confirming` if a majority has acknowledged their round. Otherwise return ()."""
         if self.confirmed_round(voters, leader_id) < self._confirming_round:
             return ()
         confirmed = tuple([ReadReady(read_id, self._read_index) for read_id in self.confirming])
@@ -69,11 +88,14 @@ class ReadIndexRequests:
         return confirmed
 
     def confirmed_round(self, voters: Collection[str], leader_id: str) -> int:
-        """Return the last round that a majority of the voters has answered. The leader itself counts at once."""
+        """Return the last heartbeat round that a majority of the voters has acknowledged.
+
+        The leader counts as having acknowledged every round.
+        """
         return quorum.committed_index(
             [self.round if voter == leader_id else self._acknowledged.get(voter, 0) for voter in voters]
         )
 
     def failed(self) -> tuple[ReadReady, ...]:
-        """Return all reads as unconfirmed, because this node no longer leads (R5, R13)."""
+        """Return a failure result (no read index) for each pending read. This is called when the leader steps down."""
         return tuple(ReadReady(read_id, None) for read_id in (*self.confirming, *self.waiting))

@@ -1,6 +1,7 @@
-"""The state of one node, in the order of the dissertation's Figure 3.1, and the transition to follower, which every rule uses.
+"""The state of one Raft node, in the order of Figure 3.1 of the dissertation.
 
-State that only a leader or only a candidate has is an object of its own, which exists only while the node has that role.
+State that only a leader or a candidate needs is kept in a separate object (`Leadership`, `Campaign`), which exists only while the
+node has that role. `RaftState.become_follower` is defined here because the code for every role calls it.
 """
 
 from __future__ import annotations
@@ -28,12 +29,16 @@ from hraft.raft.types import (
     require,
 )
 
-#: Raft repeats lost messages, so the oldest held messages may be dropped when a save takes very long.
+#: The most outgoing messages that can wait for a save to complete. If a save takes very long, the oldest messages are dropped.
+#: That is safe, because Raft resends lost messages.
 _HELD_MESSAGES_COUNT = 1024
 
 
 class Outbox:
-    """Messages to send. Those that promise something durable are held until it is persisted (Section 3.8)."""
+    """The queue of outgoing messages.
+
+    A message that promises durable state, such as a vote, is held back until that state is persisted (Section 3.8).
+    """
 
     def __init__(self, node_id: str) -> None:
         self._node_id = node_id
@@ -42,11 +47,11 @@ class Outbox:
         self._held: deque[tuple[int, Envelope]] = deque(maxlen=_HELD_MESSAGES_COUNT)
 
     def send(self, to: str, message: Message) -> None:
-        """Send a message with the next `Ready`."""
+        """Queue a message, so that the next `RaftNode.ready` call returns it for sending."""
         self._ready.append(Envelope(self._node_id, to, message))
 
     def send_after_save(self, to: str, message: Message, save_number: int) -> None:
-        """Hold a message until that save is persisted. 0 means that nothing needs to be persisted first."""
+        """Hold a message back until the save with number `save_number` is on disk. If that number is 0, queue it immediately."""
         if save_number == 0:
             self.send(to, message)
         else:
@@ -64,7 +69,10 @@ class Outbox:
 
 
 class Campaign(msgspec.Struct):
-    """(pre-candidate, candidate) The answers received so far; `term` is the requested term."""
+    """The state of a pre-vote or an election that this node has started.
+
+    `term` is the term in which the node wants to lead. `votes` holds the responses so far, by voter id.
+    """
 
     term: int
     votes: dict[str, bool] = msgspec.field(default_factory=dict)
@@ -72,7 +80,7 @@ class Campaign(msgspec.Struct):
 
 
 class Transfer(msgspec.Struct):
-    """(leader) A leadership transfer in progress (Section 3.10)."""
+    """The leader's state for a leadership transfer in progress (Section 3.10)."""
 
     target: str
     ticks: int = 0
@@ -80,14 +88,16 @@ class Transfer(msgspec.Struct):
 
 
 class Leadership(msgspec.Struct):
-    """(leader) Reinitialised after every election."""
+    """The state that only a leader has. It is created anew each time the node wins an election."""
 
-    #: The no-op of this term. Until it is committed, no read is served and no configuration changed (R1, M2).
+    #: The index of the no-op entry that the leader appended at the start of its term. Until that entry is committed, the leader
+    #: confirms no reads and rejects configuration changes.
     noop_index: int
     progress: dict[str, Progress] = msgspec.field(default_factory=dict)
     reads: ReadIndexRequests = msgspec.field(default_factory=ReadIndexRequests)
     transfer: Transfer | None = None
-    #: Whether a transfer was started in this term. Its target may ignore leader stickiness even after the transfer was given up.
+    #: Whether a leadership transfer was started in this term. Even after the transfer is aborted, its target may still start an
+    #: election in which voters disregard their recent contact with this leader. So the leader cannot rely on a lease.
     has_transferred: bool = False
     uncommitted_bytes: int = 0
     ticks: int = 0
@@ -96,7 +106,7 @@ class Leadership(msgspec.Struct):
 
 
 class RaftState:
-    """Mutable state. `RaftNode` owns it; the functions of the other modules change it."""
+    """All mutable state of one Raft node. `RaftNode` owns it, and the functions in the other `hraft.raft` modules change it."""
 
     def __init__(
         self,
@@ -126,12 +136,14 @@ class RaftState:
         self.applied_index = self.snapshot_index
         #: Whether this node could not serve clients as a leader: see `RaftNode.set_behind`.
         self.is_behind = False
-        #: An index at which a leader has committed another entry than this node; 0 if none has. The log then stays as it is.
+        #: A log index at which a leader's committed entry differs from this node's entry, or 0 if there is no such conflict.
+        #: After a conflict, this node accepts no more entries, so that its log is preserved.
         self.contradicted_index = 0
         self.role = Role.FOLLOWER
         self.leader_id: str | None = None
-        # Before a restart this node may have answered a leader, whose lease relies on that (Section 6.4.1). So a node with a
-        # log starts as if it had just received a message from one. A node without entries has never answered a leader.
+        # A node with a log starts as if it had just received a message from a leader, so it grants no vote for an election
+        # timeout. It may have acknowledged a heartbeat just before the restart, and that leader's lease relies on this delay
+        # (Section 6.4.1). A node with an empty log has never acknowledged a leader, so it needs no delay.
         self.ticks_since_leader = 0 if self.log.last_index else settings.election_timeout_ticks
         self.election_ticks = 0
         self.randomized_election_timeout_ticks = 0
@@ -142,12 +154,12 @@ class RaftState:
         self.outbox = Outbox(node_id)
         self.restore: Snapshot | None = None
         self.ready_reads: list[ReadReady] = []
-        #: The vote or the dropped entries of the last message, in words for people. Usually empty.
+        #: A human-readable explanation if the last message was a vote request or made this node drop entries. Usually empty.
         self.decision = ""
         self.reset_election_timer()
 
     def _restore_term_and_vote(self, saved: HardState) -> None:
-        """Continue with the saved term and vote, so that a restart allows no second vote in that term (Section 3.8)."""
+        """Restore the saved term and vote, so that a restarted node cannot vote twice in the same term (Section 3.8)."""
         self.hard_state = saved
 
     @property
@@ -160,7 +172,7 @@ class RaftState:
 
     @property
     def configuration(self) -> Configuration:
-        """The configuration in force: the last one appended, committed or not (Section 4.1)."""
+        """The cluster configuration in effect: the last one appended to the log, even if it is uncommitted (Section 4.1)."""
         return self.configurations.current
 
     @property
@@ -169,10 +181,10 @@ class RaftState:
 
     @property
     def may_be_voter(self) -> bool:
-        """Whether this node is a voter, or still is one for nodes that lack the last configuration.
+        """Whether this node is a voter, or was one until a configuration change that is not yet committed.
 
-        A removed node may have to lead until its removal is committed, if no other node has the entry. Its own vote does not
-        count (Section 4.2.2, E21).
+        A removed node may be the only node that has the entry with its removal. It may then have to be elected and lead until
+        that entry is committed. Its own vote does not count in that election (Section 4.2.2).
         """
         if self.node_id in self.configuration.voters:
             return True
@@ -180,29 +192,33 @@ class RaftState:
 
     @property
     def has_leader_contact(self) -> bool:
-        """Whether this node leads, or had contact with a leader within the minimum election timeout (Section 4.2.3).
+        """Whether this node is the leader, or had contact with a leader within the minimum election timeout (Section 4.2.3).
 
-        It does not matter whether that leader is still known: learning of a later term does not end a lease (Section 6.4.1).
+        This stays true even if a message with a later term has reset `leader_id` since, because the old leader's lease still
+        relies on this node not voting (Section 6.4.1).
         """
         return self.ticks_since_leader < self.settings.election_timeout_ticks
 
     @property
     def is_disk_stalled(self) -> bool:
-        """Whether a save has taken an election timeout or longer (D15)."""
+        """Whether the disk write in progress has been running for an election timeout or longer."""
         return self.persistence.in_flight is not None and self.persistence.ticks_in_flight >= self.settings.election_timeout_ticks
 
     def reset_election_timer(self) -> None:
-        """Draw a new timeout from (T, 2T], so that repeated split votes are unlikely (Section 3.4, E18)."""
+        """Restart the election timer with a random timeout, so that repeated split votes are unlikely (Section 3.4).
+
+        The timeout is in the range (T, 2T], where T is the configured election timeout.
+        """
         timeout = self.settings.election_timeout_ticks
         self.election_ticks = 0
         self.randomized_election_timeout_ticks = self.choose(timeout + 1, 2 * timeout)
 
     def send_after_persist(self, to: str, message: Message) -> None:
-        """Send a message once the present term, vote and log are persisted."""
+        """Send a message once the current term, vote and log are persisted."""
         self.outbox.send_after_save(to, message, self.persistence.covering_save_number(self.hard_state))
 
     def become_follower(self, term: int, leader_id: str | None) -> None:
-        """Step down, or enter a later term. Within a term the vote is kept (E8)."""
+        """Become a follower in `term`. The node's vote is cleared only if `term` is later than the current term."""
         if term > self.term:
             self.hard_state = HardState(term)
         if self.leadership is not None:
@@ -215,7 +231,7 @@ class RaftState:
         self.reset_election_timer()
 
     def append(self, entry: Entry) -> None:
-        """Append an entry. If it is a configuration, it is in force from now on."""
+        """Append an entry to the log. If the entry holds a configuration, that configuration takes effect immediately."""
         self.log.append(entry)
         if entry.configuration is not None:
             self.configurations.appended(entry)

@@ -1,4 +1,4 @@
-"""The values of the Raft core: settings, configurations, log entries, messages between nodes, and `Ready`."""
+"""The data types of the Raft core: settings, configurations, log entries, messages between nodes, and `Ready`."""
 
 from __future__ import annotations
 
@@ -11,36 +11,43 @@ import msgspec
 from hraft import limits
 from hraft.errors import ChangeRefused
 
-#: Of one AppendEntries message.
+#: The most bytes of entries in one AppendEntries message. A single larger entry is sent in a message of its own.
 APPEND_BYTES = 512 * 1024
+#: The most entries in one AppendEntries message.
 APPEND_ENTRIES_COUNT = 2048
-#: Of the entries in a probe, which is repeated with each heartbeat, and may be refused.
+#: The most bytes of entries in a probe, the AppendEntries with which the leader searches for the point where a follower's log
+#: matches its own. The limit is small, because each heartbeat resends the probe, and the follower may reject it.
 PROBE_BYTES = 1024
-#: Sent to one follower and not yet acknowledged.
+#: The most messages with entries that the leader sends to one follower without an acknowledgement.
 INFLIGHT_MESSAGES_COUNT = 64
+#: The leader stops sending entries to a follower while this many bytes are unacknowledged.
 INFLIGHT_BYTES = 8 * 1024 * 1024
-#: Entries that a leader accepts before they are committed.
+#: The leader rejects new commands while its uncommitted entries have this many bytes.
 UNCOMMITTED_BYTES = 64 * 1024 * 1024
+#: The leader rejects new commands while this many entries are uncommitted.
 UNCOMMITTED_ENTRIES_COUNT = 50_000
+#: The leader rejects new linearizable reads while this many reads wait for a majority to confirm its leadership.
 WAITING_READS_COUNT = 50_000
-#: Ids of removed members that are remembered. When there are more, the oldest are forgotten.
+#: The most ids of removed members that a configuration stores. Beyond this number, the oldest ids are dropped.
 REMOVED_IDS_COUNT = 1000
 
 
 class InvariantBroken(AssertionError):
-    """A defect in hraft, or a disk that returns wrong data. The node must stop."""
+    """An internal invariant does not hold, because hraft has a bug or the disk returns wrong data. The node must stop."""
 
 
 def require(holds: bool, what: str) -> None:
-    """Raise InvariantBroken unless `holds`. Unlike `assert`, this is never compiled away."""
+    """Raise InvariantBroken with the message `what` if `holds` is false. Unlike `assert`, this also runs under `python -O`."""
     if not holds:
         raise InvariantBroken(what)
 
 
 class Settings(msgspec.Struct, frozen=True):
-    """Timing and limits of one node. The unit of time is the tick, whose length the caller decides.
+    """The timeouts and limits of one node. Time is measured in ticks: one tick is one call of `RaftNode.tick`.
 
-    Raises ValueError for settings with which no leader could keep its leadership (E19), or nothing could be sent (O12).
+    The code that calls `RaftNode.tick` decides how long a tick is. Raises ValueError if a setting is below 1, which could prevent
+    the node from sending anything. Also raises it if the election timeout is shorter than two heartbeat intervals, because
+    leaders could then not keep their leadership.
     """
 
     election_timeout_ticks: int = 20
@@ -66,14 +73,19 @@ class Settings(msgspec.Struct, frozen=True):
 
 
 class Configuration(msgspec.Struct, frozen=True):
-    """The members of a cluster: their ids, and the raft address of each.
+    """The members of a cluster: their ids, and the Raft address of each.
 
-    A new member is a learner first (Section 4.2.1). Learners in `replicas` are never promoted automatically. An id is used only
-    once, so the ids of removed members are kept, but only the last REMOVED_IDS_COUNT, since each configuration contains them.
+    A new member starts as a learner, which receives the log but does not vote (Section 4.2.1). The leader promotes a learner to a
+    voter when it has caught up, except for the learners that are listed in `replicas`.
 
-    `feature_level` is what the members may write into the log (`hraft.feature_level`). It never decreases.
+    An id must never be reused, so `removed` lists the ids of removed members. It keeps only the last REMOVED_IDS_COUNT ids,
+    because every configuration entry contains the whole list.
 
-    Invariant: no id is in two of `voters`, `learners` and `removed`; no address is used twice; `replicas` are learners.
+    `feature_level` determines which kinds of commands the members may write into the log (see `hraft.feature_level`). It never
+    decreases.
+
+    Invariants: no id is in more than one of `voters`, `learners` and `removed`; no two members have the same address; each id in
+    `replicas` is a learner.
     """
 
     voters: Mapping[str, str] = msgspec.field(default_factory=dict)
@@ -91,11 +103,16 @@ class Configuration(msgspec.Struct, frozen=True):
         return node_id in self.voters or node_id in self.learners
 
     def with_learner(self, node_id: str, address: str, is_replica: bool = False) -> Configuration:
-        """Add a learner, or change the address of a member. A learner can become a replica, a voter cannot.
+        """Return a copy in which `node_id` has this address. If the node is not a member yet, it is added as a learner.
 
-        The caller has checked that the node responds at this address. So if another member has the address, that one has moved,
-        too: it gets the old address of this member, until its new one is known. That way any number of members can exchange
-        their addresses. Raises ChangeRefused for a removed id, a new node with the address of a member, or too many members.
+        `is_replica` marks a learner as a replica, which is not promoted automatically. A voter cannot become a replica.
+
+        The caller has checked that the node responds at `address`. So if another member is listed with that address, the other
+        member must have moved, too. The two members then swap addresses, until the other member's real address is known. This
+        lets any number of members exchange their addresses.
+
+        Raises ChangeRefused if the id was removed, if a new node has the address of a member, if a voter would become a replica,
+        or if the cluster would have too many members.
         """
         if node_id in self.removed:
             raise ChangeRefused(
@@ -118,13 +135,13 @@ class Configuration(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(self, learners={**self.learners, node_id: address}, replicas=replicas)
 
     def _with_addresses(self, changed: Mapping[str, str]) -> Configuration:
-        """Change the addresses of some members."""
+        """Return a copy with new addresses for some members. `changed` maps their ids to the new addresses."""
         voters = {name: changed.get(name, address) for name, address in self.voters.items()}
         learners = {name: changed.get(name, address) for name, address in self.learners.items()}
         return msgspec.structs.replace(self, voters=voters, learners=learners)
 
     def with_voter(self, node_id: str) -> Configuration:
-        """Promote a learner. Raises ChangeRefused unless `node_id` is one."""
+        """Return a copy in which the learner `node_id` is a voter. Raises ChangeRefused if the node is not a learner."""
         if node_id not in self.learners:
             raise ChangeRefused(f"{node_id!r} is not a learner, so it cannot be promoted")
         return msgspec.structs.replace(
@@ -135,7 +152,7 @@ class Configuration(msgspec.Struct, frozen=True):
         )
 
     def without(self, node_id: str) -> Configuration:
-        """Remove a member permanently. Raises ChangeRefused if it is not a member, or the only voter."""
+        """Return a copy with a member permanently removed. Raises ChangeRefused for a non-member, and for the only voter."""
         if not self.is_member(node_id):
             raise ChangeRefused(f"{node_id!r} is not a member of this cluster")
         if tuple(self.voters) == (node_id,):
@@ -149,11 +166,17 @@ class Configuration(msgspec.Struct, frozen=True):
         )
 
     def differs_by_one_voter_at_most(self, other: Configuration) -> bool:
-        """Return whether every majority of one configuration overlaps with every majority of the other (Section 4.1)."""
+        """Return whether the two configurations differ by at most one voter.
+
+        If they do, every majority of one configuration overlaps with every majority of the other (Section 4.1).
+        """
         return len(self.voters.keys() ^ other.voters.keys()) <= 1
 
     def check(self) -> None:
-        """Raise ValueError if the class invariant does not hold, for a configuration from a file or a peer."""
+        """Raise ValueError if an id, an address or a replica occurs twice, or if a replica is not a learner.
+
+        Use this to validate a configuration that was read from a file or received from a peer.
+        """
         groups: tuple[Iterable[str], ...] = (self.voters, self.learners, self.removed)
         ids = [node_id for group in groups for node_id in group]
         if len(ids) != len(set(ids)):
@@ -169,7 +192,7 @@ def _without(addresses: Mapping[str, str], node_id: str) -> dict[str, str]:
     return {name: address for name, address in addresses.items() if name != node_id}
 
 
-#: Stands before the command in the line of an entry. `}` and a newline follow the command.
+#: In the JSON line of an entry, the command begins right after these bytes. Only `}` and a newline follow the command.
 _COMMAND_KEY = b'"command":'
 
 
@@ -178,16 +201,17 @@ class EntryKind(Enum):
 
     #: A command for the state machine.
     COMMAND = "command"
-    #: The empty first entry of every leader (Section 6.4).
+    #: The empty entry that each leader appends at the start of its term (Section 6.4).
     NOOP = "noop"
-    #: A new configuration, in force as soon as it is appended (Section 4.1).
+    #: A new cluster configuration. It takes effect as soon as it is appended, before it is committed (Section 4.1).
     CONFIGURATION = "configuration"
 
 
 class EntryId(msgspec.Struct, frozen=True, order=True, gc=False):
-    """Identifies an entry.
+    """The term and index that identify a log entry.
 
-    Ordered as Section 3.6.1 compares logs: the log with the later last term is more up to date; in the same term, the longer log.
+    Comparing the ids of the last entries of two logs shows which log is more up to date (Section 3.6.1): the log with the later
+    term, or the longer log if the terms are equal.
     """
 
     term: int
@@ -199,11 +223,13 @@ ORIGIN = EntryId(term=0, index=0)
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False):
-    """One entry of the log. `hraft.raft.codec.new_entry` creates it.
+    """One entry of the log. Create it with `hraft.raft.codec.new_entry`.
 
-    `line` is its only encoding. The leader creates it, and all nodes send and store the same bytes. `configuration` is set for
-    CONFIGURATION entries only. The class is a struct without garbage collection, because a full collection over a million
-    entries would take a second.
+    `line` is the entry encoded as a line of JSON. The leader encodes it once, and all nodes send and store the same bytes.
+    `configuration` is set for CONFIGURATION entries only.
+
+    The garbage collector does not track entries (`gc=False`), because a full collection over a million entries would take a
+    second.
     """
 
     index: int
@@ -218,7 +244,7 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def command(self) -> bytes:
-        """The command of a COMMAND entry, one JSON text that is opaque to Raft; otherwise empty."""
+        """The command of a COMMAND entry: a JSON document that Raft does not interpret. Empty for other kinds of entries."""
         if self.kind is not EntryKind.COMMAND:
             return b""
         return self.line[self.line.index(_COMMAND_KEY) + len(_COMMAND_KEY) : -2]
@@ -246,7 +272,7 @@ INITIAL_HARD_STATE = HardState()
 
 
 class Snapshot(msgspec.Struct, frozen=True):
-    """The metadata of a snapshot: the last entry that it covers, and the configuration as of that entry."""
+    """The metadata of a snapshot: the last log entry that it covers, and the cluster configuration at that entry."""
 
     index: int
     term: int
@@ -259,11 +285,11 @@ class Snapshot(msgspec.Struct, frozen=True):
 
 # --- messages ------------------------------------------------------------------------------------
 #
-# Named as in the dissertation, like their fields. Every message carries the sender's term (Section 3.3).
+# The messages and their fields are named as in Ongaro's dissertation. Every message carries the sender's term (Section 3.3).
 
 
 class PreVote(msgspec.Struct, frozen=True):
-    """Ask whether the sender could win an election in `term`, before it raises its own term (Section 9.6)."""
+    """Asks whether the receiver would vote for the sender in `term`, before the sender increments its own term (Section 9.6)."""
 
     term: int
     last_log_index: int
@@ -271,14 +297,18 @@ class PreVote(msgspec.Struct, frozen=True):
 
 
 class PreVoteResponse(msgspec.Struct, frozen=True):
-    """If granted, `term` is the requested term (E13); if refused, the term of the responding node."""
+    """The response to a PreVote. `term` is the requested term if the pre-vote is granted, and otherwise the responder's term."""
 
     term: int
     vote_granted: bool
 
 
 class RequestVote(msgspec.Struct, frozen=True):
-    """Ask for a vote (Section 3.4). `leadership_transfer` overrides leader stickiness (Sections 3.10, 4.2.3)."""
+    """Asks for a vote (Section 3.4).
+
+    A node normally ignores this request if it has recently had contact with a leader (Section 4.2.3). `leadership_transfer`
+    overrides that rule, because the leader itself has requested the election (Section 3.10).
+    """
 
     term: int
     last_log_index: int
@@ -292,7 +322,11 @@ class RequestVoteResponse(msgspec.Struct, frozen=True):
 
 
 class AppendEntries(msgspec.Struct, frozen=True):
-    """Replicate entries (Section 3.5); without entries, a heartbeat. The response repeats `read_round` (Section 6.4)."""
+    """Replicates log entries to a follower (Section 3.5). Without entries, it is a heartbeat.
+
+    `read_round` is the number of the leader's latest heartbeat round. The response echoes it, which lets the leader confirm its
+    leadership for linearizable reads (Section 6.4).
+    """
 
     term: int
     prev_log_index: int
@@ -303,12 +337,16 @@ class AppendEntries(msgspec.Struct, frozen=True):
 
 
 class AppendEntriesResponse(msgspec.Struct, frozen=True):
-    """The response to an AppendEntries.
+    """A follower's response to an AppendEntries.
 
-    On success, `match_index` is the last entry that is equal to the leader's *and persisted*. On refusal it is 0, and
-    `conflict_index` and `conflict_term` show the leader where to continue: at the first index of the conflicting term, or after
-    the end of a log that is too short, with term 0. `prev_log_index` is that of the request. `last_log_index` is the end of the
-    follower's log. `is_behind`: the follower could not serve clients as a leader, see `RaftNode.set_behind`.
+    On success, `match_index` is the last entry that matches the leader's log *and is persisted*. On rejection it is 0.
+
+    On rejection, `conflict_index` and `conflict_term` show the leader from where to resend. If the follower has a conflicting
+    entry, they are that entry's term and the follower's first index of that term. If the follower's log is too short,
+    `conflict_index` is the index after its last entry, and `conflict_term` is 0.
+
+    `prev_log_index` and `read_round` are copied from the request. `last_log_index` is the follower's last entry. `is_behind` is
+    true if the follower could not serve clients as a leader (see `RaftNode.set_behind`).
     """
 
     term: int
@@ -323,10 +361,11 @@ class AppendEntriesResponse(msgspec.Struct, frozen=True):
 
 
 class InstallSnapshot(msgspec.Struct, frozen=True):
-    """Replace the log with a snapshot (Section 5.1).
+    """Makes a follower replace its log with a snapshot (Section 5.1).
 
-    This message is not sent as it is. On the leader it asks the caller to send the snapshot file to the follower. On the
-    follower, the caller passes it to `RaftNode.step` once the file is complete, verified and on disk.
+    This message holds only the metadata, and is not sent over the network like the other messages. When the leader's `RaftNode`
+    returns it, the caller must transfer the snapshot file to the follower. On the follower, the caller passes the message to
+    `RaftNode.step` once the file is complete, verified and on disk.
     """
 
     term: int
@@ -334,14 +373,17 @@ class InstallSnapshot(msgspec.Struct, frozen=True):
 
 
 class InstallSnapshotResponse(msgspec.Struct, frozen=True):
-    """`match_index` is the last persisted entry: that of the snapshot, or a later one."""
+    """A follower's response to an InstallSnapshot.
+
+    The follower has persisted everything up to `match_index`, which is the snapshot's last entry or a later entry.
+    """
 
     term: int
     match_index: int
 
 
 class TimeoutNow(msgspec.Struct, frozen=True):
-    """Ask the target of a leadership transfer to campaign at once (Section 3.10)."""
+    """Asks the target of a leadership transfer to start an election immediately (Section 3.10)."""
 
     term: int
 
@@ -380,10 +422,10 @@ class Role(Enum):
 
 
 class Install(msgspec.Struct, frozen=True):
-    """Replace the log up to the snapshot's last entry.
+    """An instruction to the storage layer: replace the log on disk with a snapshot, up to the snapshot's last entry.
 
-    `keep_suffix`: the log contains that entry, so the entries after it are kept (S4). Otherwise the whole log is dropped, and
-    the next entry is `snapshot.index + 1`.
+    `keep_suffix` is true if the log contains that entry. The entries after it are then kept. Otherwise the whole log is dropped,
+    and the next entry has the index `snapshot.index + 1`.
     """
 
     snapshot: Snapshot
@@ -391,9 +433,10 @@ class Install(msgspec.Struct, frozen=True):
 
 
 class Save(msgspec.Struct, frozen=True):
-    """An atomic step to persist: first `install`, then `truncate_from`, then `entries`.
+    """A batch of changes to persist atomically, in this order: `install`, then `truncate_from`, then `entries`.
 
-    Pass `number` to `RaftNode.saved` when the step is on disk. `hard_state` is always the current one.
+    Pass `number` to `RaftNode.saved` when the batch is on disk. `hard_state` always holds the current term and vote, even if they
+    have not changed.
     """
 
     number: int
@@ -404,14 +447,17 @@ class Save(msgspec.Struct, frozen=True):
 
 
 class ReadReady(msgspec.Struct, frozen=True):
-    """A read that may be served once `read_index` is applied. None: it was not confirmed, and must be repeated."""
+    """The result of `RaftNode.read_index`: the read may be served once the entry at `read_index` is applied.
+
+    If `read_index` is None, the node could not confirm its leadership, and the read must be retried.
+    """
 
     read_id: int
     read_index: int | None
 
 
 class Ready(msgspec.Struct, frozen=True):
-    """What the caller must do now. The package's documentation gives the order."""
+    """The work that the caller of `RaftNode.ready` must do now. The docstring of `hraft.raft` lists the steps in order."""
 
     save: Save | None = None
     send: tuple[Envelope, ...] = ()
@@ -421,7 +467,10 @@ class Ready(msgspec.Struct, frozen=True):
 
 
 class FollowerStatus(msgspec.Struct, frozen=True):
-    """(leader) The progress of one follower. `match_index` is a lower bound until the follower has answered this leader."""
+    """The replication progress of one follower, as the leader reports it.
+
+    `match_index` is only a lower bound until the follower has responded to this leader.
+    """
 
     match_index: int
     next_index: int
@@ -431,7 +480,7 @@ class FollowerStatus(msgspec.Struct, frozen=True):
 
 
 class NodeStatus(msgspec.Struct, frozen=True):
-    """The state of a node at one time. `followers` is empty unless it leads."""
+    """The state of a node at one moment. `followers` is empty unless the node is the leader."""
 
     node_id: str
     role: Role
