@@ -1,4 +1,4 @@
-"""The subcommands backup, restore and recover."""
+"""The commands `hraft backup`, `hraft restore` and `hraft recover`."""
 
 from __future__ import annotations
 
@@ -49,17 +49,17 @@ def _node_id(context: click.Context, parameter: click.Parameter, value: str | No
 @pass_session
 @offline
 def backup(session: Session, file: str) -> None:
-    """Write a consistent backup of the store to FILE, with all writes that were acknowledged before.
+    """Write a consistent backup of the store to FILE, with all writes that were acknowledged before the command began.
 
-    The data is written to FILE.writing, verified, and then renamed, which replaces an older FILE. With -, the verified data is
-    written to stdout.
+    The data is written to FILE.writing, verified, and then renamed, which replaces an older FILE. If FILE is -, the verified data
+    is written to stdout.
     """
     with _regular_file(file) as path:
         snapshot, size_bytes = _back_up(session, path)
     told: dict[str, Any] = {"file": file, "index": snapshot.index, "term": snapshot.term, "bytes": size_bytes}
     words = f"{file}: {size_bytes} bytes, all entries up to {snapshot.index}"
     if is_stream(file):
-        # Stdout may have the backup itself.
+        # Print the summary to stderr, because stdout may contain the backup itself.
         complain(json.dumps(told) if session.printing.is_json else words)
     elif session.printing.is_json:
         session.printing.document(told)
@@ -69,7 +69,10 @@ def backup(session: Session, file: str) -> None:
 
 @contextmanager
 def _regular_file(file: str) -> Iterator[str]:
-    """Yield the name of a file to write to. If `file` is a stream, copy a temporary file to it at the end."""
+    """Yield the path of a regular file to write the backup to.
+
+    If `file` is a stream, such as stdout or a pipe, yield a temporary file, and copy it to the stream when the block ends.
+    """
     if not is_stream(file):
         yield file
         return
@@ -85,14 +88,18 @@ def _regular_file(file: str) -> Iterator[str]:
 
 
 def _back_up(session: Session, path: str) -> tuple[Snapshot, int]:
-    """Write a backup to a file, and return its snapshot and size. Raises LogCorrupted if it could not be restored."""
+    """Download a backup to `path`, and return its snapshot metadata and its size in bytes.
+
+    Raises LogCorrupted if verification shows that the backup could not be restored.
+    """
     writing = BackupFile(LocalFileSystem(), path)
 
     async def body(client: Client) -> None:
         try:
             await client.snapshot(writing.append)
         except Unavailable as error:
-            # A node waits for a leader for longer than the client waits for its refusal.
+            # Check separately whether the cluster has no leader. The error does not show this, because the client times out
+            # before the node stops waiting for a leader and rejects the request.
             if await is_without_leader(client, session):
                 way_out = "start more of its nodes, or if they are lost, use `hraft recover` (docs/recovery.md#quorum-lost)"
                 session.fail(error, f"the cluster has no leader: {way_out}")
@@ -127,8 +134,8 @@ def _back_up(session: Session, path: str) -> tuple[Snapshot, int]:
 def restore(session: Session, file: str, directory: str, node_id: str | None, raddr: str, no_users: bool) -> None:
     """Create a new cluster with one node in DIRECTORY from the backup FILE.
 
-    With -, the backup is read from stdin. Start this node, and join the others with empty directories. Leases restart with
-    their full lifetime, and client sessions are removed.
+    If FILE is -, the backup is read from stdin. Afterwards, start this node, and let the other nodes join it with empty data
+    directories. Leases restart with their full lifetime, and client sessions are removed.
     """
     with seekable(file, directory) as path:
         made = restored_from(path, directory, node_id or raddr, raddr, not no_users)
@@ -181,8 +188,8 @@ def recover(
 ) -> None:
     """Create a new cluster after a permanent loss of the majority, from the data of a remaining node in DIRECTORY.
 
-    The cluster is created in NEW_DIRECTORY. Without it, only print what DIRECTORY contains and what may be lost. DIRECTORY is
-    never changed.
+    The cluster is created in NEW_DIRECTORY. Without NEW_DIRECTORY, the command only prints what DIRECTORY contains and what may
+    be lost. DIRECTORY is never changed.
     """
     with held(directory) as path:
         recovery = planned_recovery(path, raddr, skip_unsupported, application)

@@ -1,4 +1,4 @@
-"""Reads a backup as a user passes it: as a file or a stream, and perhaps compressed."""
+"""Reads a backup in any form that a user may pass: as a file or a stream, and possibly compressed."""
 
 from __future__ import annotations
 
@@ -17,19 +17,24 @@ from hraft.storage.backup import copy_original, is_original
 
 
 def is_stream(file: str) -> bool:
-    """Whether this is `-`, a pipe or a device, and not a regular or missing file."""
+    """Return whether `file` is `-`, a pipe or a device, as opposed to a regular file or a path that does not exist."""
     return file == "-" or file.startswith("/dev/") or (os.path.exists(file) and not os.path.isfile(file))
 
 
 @contextmanager
 def seekable(file: str, directory: str | None = None) -> Iterator[str]:
-    """Yield the name of a backup that can be read twice. A stream or a changed file is copied, preferably next to `directory`."""
+    """Yield the path of a regular, uncompressed file with the backup, so that the backup can be read twice.
+
+    If `file` is a stream, or was compressed or changed by an editor, the original backup is first written to a temporary file.
+    That file is placed next to `directory` if possible.
+    """
     if not is_stream(file) and is_original(file):
         yield file
         return
     name = "stdin" if file == "-" else file
     beside = directory and os.path.dirname(os.path.abspath(os.path.expanduser(directory)))
-    # If the directory is the root of a volume, its parent is usually not writable.
+    # Use the system's temporary directory if the parent of `directory` is not writable. That is usual when `directory` is the
+    # root of a volume.
     with tempfile.NamedTemporaryFile(
         dir=beside if beside and os.access(beside, os.W_OK) else None, prefix=".hraft-restore-"
     ) as copy:
@@ -43,7 +48,10 @@ def seekable(file: str, directory: str | None = None) -> Iterator[str]:
 
 
 def lasting_values(file: str, prefix: bytes, revision: int | None) -> dict[bytes, bytes]:
-    """Return the keys with a prefix that do not expire, after checking the whole backup. Raises HraftError and OSError."""
+    """Verify a whole backup, and return the values of its keys that begin with `prefix` and have no lease.
+
+    With `revision`, return the values as of that revision. Raises HraftError and OSError.
+    """
     with seekable(file) as path, store_lines(path) as (_, lines):
         try:
             records = decode_prefix(lines, prefix, revision)

@@ -1,6 +1,7 @@
-"""Reads a data directory that may be damaged: the valid part of its log, its snapshots, and a diagnosis of the damage.
+"""Reads a data directory that may be damaged, and diagnoses the damage.
 
-Changes nothing on disk. "What a start does" in docs/disk-format.md describes how a node handles the same damage.
+This module reads the snapshots and the valid part of the log, and changes nothing on disk. The section "What a start does" in
+docs/disk-format.md describes how a starting node handles the same damage.
 """
 
 from __future__ import annotations
@@ -43,7 +44,8 @@ class ReadOnlyFileSystem(LocalFileSystem):
 def held(directory: str, to_change: bool = False) -> Iterator[str]:
     """Lock an existing data directory, so that no node can use it, and yield its absolute path. Raises DirectoryUnusable.
 
-    A missing lock file means that no node runs. It is created only if the directory is `to_change`.
+    If the lock file is missing, no node is running. The file is then created only if `to_change` is true, which means that the
+    caller will write to the directory.
     """
     path = os.path.abspath(os.path.expanduser(directory))
     if not os.path.isdir(path):
@@ -87,18 +89,18 @@ class FoundSegment:
 
 @dataclass(frozen=True, slots=True)
 class Contents:
-    """The contents of a data directory. `log` ends before the `damage`, if there is any.
-
-    `gap` describes missing entries between the newest valid snapshot and the log, and `lost_end` those after the log.
-    """
+    """Everything that could be read from a data directory."""
 
     path: str
     identity: Identity
+    #: The log, up to the `damage` if there is any.
     log: FoundLog
     damage: LogDamaged | None
     segments: tuple[FoundSegment, ...]
     snapshots: tuple[FoundSnapshot, ...]
+    #: A description of the entries that are missing between the newest valid snapshot and the log; empty if there are none.
     gap: str
+    #: A description of the entries that are missing at the end of the log; empty if there are none.
     lost_end: str
 
     @property
@@ -107,12 +109,15 @@ class Contents:
         return self.snapshot_at(None)
 
     def snapshot_at(self, index: int | None) -> Snapshot | None:
-        """Return the newest valid snapshot at or below `index`, or of all if it is None."""
+        """Return the newest valid snapshot whose index is at most `index`, or None. An `index` of None means no limit."""
         sound = [found.snapshot for found in self.snapshots if found.snapshot is not None]
         return max((each for each in sound if index is None or each.index <= index), key=lambda each: each.index, default=None)
 
     def entries_after(self, snapshot: Snapshot | None) -> Sequence[Entry]:
-        """Return the log entries after a snapshot, or from index 1 on. Empty if the log does not continue the snapshot."""
+        """Return the log entries that follow `snapshot`, or the entries from index 1 on if `snapshot` is None.
+
+        The result is empty if the log does not continue from that point.
+        """
         log, index = self.log, snapshot.index if snapshot else 0
         if log.first_index == index + 1 and (not snapshot or not log.entries or log.entries[0].term >= snapshot.term):
             return log.entries
@@ -122,10 +127,10 @@ class Contents:
 
 
 def read_contents(path: str, identity: Identity | None = None) -> Contents:
-    """Read and verify all files. If an `identity` is given, node.json is not needed.
+    """Read and verify all files of a data directory. If `identity` is given, it is used instead of node.json.
 
-    Raises DirectoryUnusable if this is not a data directory, LogCorrupted if node.json is missing or damaged or the file names
-    are inconsistent, and FormatUnknown.
+    Raises DirectoryUnusable if `path` is not a data directory. Raises LogCorrupted if node.json is missing or damaged, or if the
+    file names are inconsistent. Raises FormatUnknown if a file has an unsupported format.
     """
     files = ReadOnlyFileSystem()
     identity = identity or read_identity(files, path)
@@ -148,7 +153,7 @@ def read_contents(path: str, identity: Identity | None = None) -> Contents:
 
 
 def guess_cluster_id(path: str) -> str:
-    """Return the cluster that the other files of a directory without node.json name; empty if none does."""
+    """Return the cluster id of a directory that has lost its node.json, as found in its other files; "" if none has it."""
     files = ReadOnlyFileSystem()
     for name in sorted(glob(f"{escape(path)}/snapshots/*.jsonl"), reverse=True):
         with suppress(LogCorrupted), _opened(name) as (_, layout):
@@ -206,29 +211,32 @@ def _size_bytes(files: FileSystem, path: str) -> int:
 
 # --- replaying --------------------------------------------------------------------------------------
 #
-# A single data directory does not show which of its last entries were committed. The state contains all of them.
+# A single data directory does not show which of its last log entries were committed. So replaying applies all of them, committed
+# or not.
 
 
-#: The beginning of the store's snapshots in every version.
+#: Every snapshot of the key-value store begins its state with these bytes, in all versions of hraft.
 _STORE = b'{"store":'
 
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """The store and the members after entry `last`.
-
-    `skipped` are the entries with a command that this version does not support, and `repairs` describe changes of old data.
-    """
+    """The key-value store and the cluster membership that result from replaying the log up to the entry `last`."""
 
     store: KeyValueStore
     last: EntryId
     configuration: Configuration
+    #: The entries that were not applied, because this version does not support their commands.
     skipped: tuple[Entry, ...]
+    #: A message for each repair that was made to old data while replaying.
     repairs: tuple[str, ...]
 
 
 def state_at(contents: Contents, index: int | None = None) -> State:
-    """Return the state after entry `index`, or after the last. Raises Compacted if the directory does not contain it."""
+    """Replay the log, and return the state after the entry `index`, or after the last entry if `index` is None.
+
+    Raises Compacted if the snapshots and the log in the directory do not cover that entry.
+    """
     snapshot = contents.snapshot_at(index)
     entries = contents.entries_after(snapshot)
     last = snapshot.id if snapshot else ORIGIN
@@ -274,7 +282,11 @@ def read_store(path: str) -> tuple[Layout, KeyValueStore]:
 
 @contextmanager
 def store_lines(path: str) -> Iterator[tuple[Layout, Iterator[bytes]]]:
-    """Verify a snapshot or a backup, and yield its lines to a block that decodes them as a store. Raises LogCorrupted."""
+    """Verify a snapshot or backup file, and yield its layout and an iterator over its lines. Raises LogCorrupted.
+
+    The `with` block is expected to decode the lines as a key-value store. If it raises LogCorrupted, the error is replaced by one
+    that names the file and the likely cause.
+    """
     with _opened(path) as (file, layout):
         verify(file.read, layout, path)
         try:
@@ -288,18 +300,21 @@ def store_lines(path: str) -> Iterator[tuple[Layout, Iterator[bytes]]]:
 
 @contextmanager
 def lines_of(contents: Contents, snapshot: Snapshot) -> Iterator[Iterator[bytes]]:
-    """Open a snapshot, and yield an iterator over the lines of its state machine. That raises LogCorrupted."""
+    """Open a snapshot, and yield an iterator over the state machine's lines. The iterator may raise LogCorrupted."""
     with _opened(_path_of(contents, snapshot)) as (file, layout):
         yield read_lines(file.read, layout, file.path)
 
 
 def is_of_an_application(contents: Contents) -> bool | None:
-    """Whether a directory has the data of an application with its own state machine. None if no snapshot shows that."""
+    """Return whether the directory holds an application's own state machine instead of the key-value store.
+
+    Return None if there is no valid snapshot to tell from.
+    """
     return None if contents.newest is None else not has_store(_path_of(contents, contents.newest))
 
 
 def has_store(path: str) -> bool:
-    """Whether a snapshot or backup is one of the key-value store, and not of an application with its own state machine."""
+    """Return whether a snapshot or backup file contains the key-value store, as opposed to an application's own state."""
     with _opened(path) as (file, layout):
         return file.read(layout.lines_start, len(_STORE)) == _STORE
 
@@ -331,7 +346,10 @@ _SET_ASIDE = "the log contains the entries before it; the next start renames it"
 
 @dataclass(frozen=True, slots=True)
 class Diagnosis:
-    """A problem in a data directory. With `is_damage`, a node does not start; otherwise the start repairs the problem."""
+    """A problem in a data directory.
+
+    If `is_damage` is true, a node cannot start with the directory. Otherwise the node repairs the problem when it starts.
+    """
 
     problem: str
     advice: str
@@ -339,14 +357,17 @@ class Diagnosis:
 
 
 def verdicts_of(contents: Contents) -> tuple[Diagnosis, ...]:
-    """Return all differences from a directory after a clean stop, damage first."""
+    """Diagnose each way in which the directory differs from that of a cleanly stopped node.
+
+    The problems that prevent a node from starting come first.
+    """
     checks = (_of_directory, _of_log, _of_snapshots, _of_state, _of_commands)
     found = [verdict for check in checks for verdict in check(contents)]
     return tuple(sorted(found, key=lambda verdict: not verdict.is_damage))
 
 
 def _of_directory(contents: Contents) -> list[Diagnosis]:
-    """Find the reasons for which a node refuses a directory whose files are valid."""
+    """Find the reasons why a node would refuse to start with this directory even if all its files are valid."""
     directory = DataDirectory(contents.path)
     directory.identity = contents.identity
     mark = directory.mark()
@@ -378,7 +399,7 @@ def _of_log(contents: Contents) -> list[Diagnosis]:
 
 
 def _ends_with(contents: Contents) -> bool:
-    """Whether the last log entry is also the last one in the newest snapshot."""
+    """Return whether the last log entry is also the last entry that the newest snapshot covers."""
     newest, log = contents.newest, contents.log
     return newest is not None and bool(log.entries) and log.entries[-1].id == newest.id
 
@@ -400,7 +421,7 @@ def _of_snapshots(contents: Contents) -> list[Diagnosis]:
 
 
 def _of_state(contents: Contents) -> list[Diagnosis]:
-    """Read the newest snapshot, as a node does at its start."""
+    """Load the newest snapshot as a starting node would, and return a diagnosis if that fails."""
     newest = contents.newest
     if newest is None:
         return []
@@ -414,7 +435,7 @@ def _of_state(contents: Contents) -> list[Diagnosis]:
 
 
 def _of_commands(contents: Contents) -> list[Diagnosis]:
-    """Find the first command after the newest snapshot that stops a node of the key-value store."""
+    """Report the first unsupported command after the newest snapshot that would make a key-value node stop."""
     newest = contents.newest
     level = newest.configuration.feature_level if newest else 0
     supported_count, stopping = 0, []
@@ -426,10 +447,12 @@ def _of_commands(contents: Contents) -> list[Diagnosis]:
                 decode_command(entry.command)
                 supported_count += 1
             except BadCommand:
-                stopping += [entry] if level else []  # At level 0, nodes skip it.
+                stopping += [entry] if level else []  # At feature level 0, nodes skip an unsupported command instead of stopping.
     if not stopping:
         return []
-    # Without a snapshot, only the commands show whether an application with its own state machine has written this log.
+    # Report nothing if the log belongs to an application with its own state machine, because the store cannot decode its commands
+    # anyway. A snapshot shows whose log it is. Without a snapshot, assume that it is the store's if the supported commands are at
+    # least as many as those in `stopping`.
     is_store = has_store(_path_of(contents, newest)) if newest else supported_count >= len(stopping)
     if not is_store:
         return []

@@ -1,4 +1,4 @@
-"""The subcommands of log, which read a data directory that no node uses."""
+"""The `hraft log` commands, which read the data directory of a stopped node."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def log() -> None:
 
 
 def _end_where_damaged(session: Session, contents: Contents) -> None:
-    """Fail if the log is damaged, because the output contains only the entries before the damage."""
+    """Exit with an error if the log is damaged, because the command's output covers only the entries before the damage."""
     if contents.damage is not None:
         session.fail(contents.damage)
 
@@ -31,7 +31,7 @@ def _end_where_damaged(session: Session, contents: Contents) -> None:
 @pass_session
 @offline
 def verify(session: Session, directory: str) -> None:
-    """Check all files in DIRECTORY. Print each damage with its solution; exit code 1 if a node would not start."""
+    """Check all files in DIRECTORY. Print each problem with its solution; exit code 1 if a node would not start."""
     with held(directory) as path:
         contents = read_contents(path)
     verdicts, printing = verdicts_of(contents), session.printing
@@ -54,7 +54,7 @@ def verify(session: Session, directory: str) -> None:
 @pass_session
 @offline
 def cat(session: Session, directory: str, first_index: int | None, last_index: int | None) -> None:
-    """Print the log entries in DIRECTORY as JSON lines. Entries that were replaced are omitted."""
+    """Print the log entries in DIRECTORY as JSON lines. Entries that a later leader has overwritten are omitted."""
     if first_index is not None and last_index is not None and first_index > last_index:
         raise click.UsageError(f"--from {first_index} is greater than --to {last_index}: use a lower --from")
     with held(directory) as path:
@@ -85,7 +85,7 @@ def stat(session: Session, directory: str) -> None:
 
 def _told(value: Any) -> str:
     if value is None:
-        return "none"  # only `voted_for` can be None
+        return "none"  # Of all statistics, only `voted_for` can be None.
     return "  ".join(f"{key}={part}" for key, part in value.items()) if isinstance(value, dict) else str(value)
 
 
@@ -124,7 +124,8 @@ def _counted(contents: Contents) -> dict[str, Any]:
 def replay(session: Session, directory: str, to_index: int | None, prefix: str, is_json: bool) -> None:
     """Show the keys and values after a given log entry.
 
-    The last entries may never have been committed, which a single node cannot determine.
+    The result may include the last entries of the log even if they were never committed, because the data of a single node does
+    not show which of them were.
     """
     with held(directory) as path:
         contents = read_contents(path)

@@ -41,9 +41,10 @@ from hraft.storage.directory import (
 from hraft.storage.files import LocalFileSystem
 from hraft.storage.storage import INDEX_NANOSECONDS, PAST_TIME_INDEX, Storage, begin_cluster
 
-#: If the clock is behind, a new cluster continues at least this far ahead of the old one.
+#: If the wall clock is too far behind to supply new indexes and revisions, a restored cluster skips at least this many instead.
 NEW_CLUSTER_GAP_COUNT = 1_000_000_000
-#: Revisions that were raised above the clock stay ahead of it by a multiple of this. The clock needs 178 years for one step.
+#: If the old cluster's revision was raised above the clock, the restored cluster's revision is set ahead of the clock by a
+#: multiple of this number. The clock, which counts in units of `INDEX_NANOSECONDS`, needs 178 years to advance that far.
 _LEAD_STEP_COUNT = 2**49
 
 
@@ -51,22 +52,25 @@ _LEAD_STEP_COUNT = 2**49
 
 
 def continue_at_time(store: KeyValueStore, last_index: int, now_nanoseconds: int) -> int:
-    """Prepare the state of an old cluster for a new one, and return the index after which its log begins.
+    """Advance the revision of an old cluster's `store` for a new cluster, and return the index after which the new log begins.
 
-    The old cluster, or another one from any of its backups, may have used higher indexes and revisions than this state has. None
-    of them wrote faster than the clock, so both numbers continue at the present time. docs/recovery.md#limits-of-a-restore has
-    the exceptions.
+    The new cluster must not reuse indexes or revisions. But the old cluster, or another cluster restored from any of its backups,
+    may have used higher numbers than `last_index` and `store.revision`. So both numbers jump to the current time, counted in
+    units of `INDEX_NANOSECONDS`. That is high enough, because no cluster writes more than once per unit. The exceptions are
+    listed in docs/recovery.md#limits-of-a-restore.
     """
     time = now_nanoseconds // INDEX_NANOSECONDS
-    # A correct clock had passed this value when the state was saved.
+    # A lower bound for the time at which the state was saved. If the clock is not beyond it now, the clock is behind.
     passed_time = max(last_index, PAST_TIME_INDEX)
     if time <= passed_time:
-        # Even a wrong clock makes two restores differ. The whole time as a gap would soon use up the numbers below 2**53.
+        # The clock is behind, so skip a fixed gap instead. Part of the time is added, so that two restores still get different
+        # numbers. Adding the whole time would soon exhaust the numbers below 2**53.
         gap_count = NEW_CLUSTER_GAP_COUNT + time % NEW_CLUSTER_GAP_COUNT
         store.continue_as_new_cluster(gap_count)
         return last_index + gap_count
-    # The lead is rounded up to whole steps, and does not depend on the present time. So the backups of a cluster, and those of
-    # the clusters restored from them, have the same lead, and the latest restore has the highest revisions.
+    # The revision may have been raised above the clock. In that case, keep it ahead of the clock, by a lead that is rounded up to
+    # a multiple of `_LEAD_STEP_COUNT` and does not depend on the current time. All backups of a cluster, and of the clusters
+    # restored from them, then get the same lead, so the latest restore has the highest revisions.
     steps_count = -((passed_time - store.revision) // _LEAD_STEP_COUNT)
     store.continue_as_new_cluster(time + max(0, steps_count) * _LEAD_STEP_COUNT - store.revision)
     return time
@@ -81,9 +85,10 @@ def create_cluster(
     raft_address: str,
     now: Callable[[], int] = time_ns,
 ) -> Identity:
-    """Create a data directory with a new cluster, and this node as its only voter. `last` is the last entry of `store`.
+    """Create a data directory for a new cluster with the contents of `store`, and with this node as its only voter.
 
-    Indexes and revisions continue at a much higher number. Changes `store`. Raises as `_new_cluster` does.
+    `last` is the last log entry that was applied to `store`. The new cluster continues with much higher indexes and revisions,
+    and `store` is modified accordingly. Raises DirectoryUnusable if `directory` already contains data.
     """
     with _new_cluster(directory, old_cluster_id, node_id) as (path, identity):
         index = continue_at_time(store, last.index, now())
@@ -93,9 +98,12 @@ def create_cluster(
 
 
 def _copy_application(directory: str, contents: Contents, raft_address: str) -> Identity:
-    """Create a new cluster with the snapshot and the later commands of an application, which only that can apply."""
+    """Create a new cluster from the data of an application that has its own state machine.
+
+    The snapshot and the commands after it are copied unchanged, because only the application can apply the commands.
+    """
     old, snapshot, files = contents.identity, contents.newest, LocalFileSystem()
-    # The old configurations would bring the old members back.
+    # Replace all entries except commands with no-ops, because old configuration entries would bring the old members back.
     entries = [
         entry if entry.kind is EntryKind.COMMAND else new_entry(entry.index, entry.term, EntryKind.NOOP)
         for entry in contents.entries_after(snapshot)
@@ -116,11 +124,13 @@ def _copy_application(directory: str, contents: Contents, raft_address: str) -> 
 
 @contextmanager
 def _new_cluster(directory: str, old_cluster_id: str, node_id: str) -> Iterator[tuple[str, Identity]]:
-    """Yield the path of an empty, locked data directory to fill, and its identity. Raises DirectoryUnusable if it contains data.
+    """Yield the path of an empty, locked data directory and the new node's identity. The `with` block writes the data.
 
-    The new cluster has a new id, so that nodes of the old one cannot connect to it. The first half stays the same: it shows
-    clients that their leases are still valid (`hraft.http.messages.cluster_name`). node.json is written last, so no node starts
-    with an incomplete directory.
+    node.json is written after the block has ended, so no node can start with an incomplete directory. Raises DirectoryUnusable if
+    the directory already contains data.
+
+    The new cluster gets a new id, so that nodes of the old cluster cannot connect to it. The first half of the id is copied from
+    `old_cluster_id`, which shows clients that their leases are still valid (see `hraft.http.messages.cluster_name`).
     """
     path = os.path.abspath(os.path.expanduser(directory))
     check_empty(path)
@@ -131,7 +141,7 @@ def _new_cluster(directory: str, old_cluster_id: str, node_id: str) -> Iterator[
         check_empty(path)
         identity = Identity(old_cluster_id[:16] + uuid4().hex[:16], node_id, FORMATS[-1])
         yield path, identity
-        # As a node does at startup: verify everything, and start the log after the snapshot.
+        # Open the storage as a starting node would. This verifies all files, and begins the log after the snapshot.
         storage = Storage(files, path, identity.cluster_id)
         recovered = storage.recover()
         storage.close()
@@ -152,16 +162,19 @@ def check_empty(path: str) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Recovery:
-    """A planned recovery. `raft_address` is the advertised address of the node in the new cluster."""
+    """A plan for creating a new cluster from the data directory of a surviving node.
+
+    `raft_address` is the address that the node will advertise in the new cluster.
+    """
 
     contents: Contents
     state: State
     raft_address: str
-    #: Whether the data is that of an application with its own state machine. Then the store of `state` is empty.
+    #: Whether the data belongs to an application with its own state machine. If so, `state.store` is empty.
     is_application: bool
 
     def sentences(self) -> tuple[str, ...]:
-        """Describe the consequences to the operator, who must confirm them."""
+        """Return the lines that describe the consequences of the recovery, for the operator to review before carrying it out."""
         contents, state, identity = self.contents, self.state, self.contents.identity
         members = state.configuration.members
         others = [f"{each} at {members[each]}" for each in members if each != identity.node_id]
@@ -195,7 +208,10 @@ class Recovery:
 def planned_recovery(
     path: str, raft_address: str | None, skips_unsupported: bool = False, is_application: bool = False
 ) -> Recovery:
-    """Plan the recovery of a directory. `is_application` is needed unless its snapshot shows that.
+    """Read the data directory at `path`, and return a plan for recovering a cluster from it. Nothing is written.
+
+    `is_application` states that the node runs an application's own state machine. It is only needed if there is no snapshot that
+    shows this.
 
     Raises DirectoryUnusable, FormatUnknown, LogCorrupted, Compacted or BadAddress.
     """
@@ -220,7 +236,7 @@ def planned_recovery(
 
 
 def _without_store(contents: Contents) -> State:
-    """Return the last entry and the members of an application, with an empty store."""
+    """Return the `State` for an application's own state machine: the last entry and the members, with an empty store."""
     snapshot = contents.newest
     history: list[Snapshot | Entry] = [*filter(None, [snapshot]), *contents.entries_after(snapshot)]
     configurations = [each.configuration for each in history if each.configuration is not None]
@@ -228,7 +244,7 @@ def _without_store(contents: Contents) -> State:
 
 
 def _has_identity(path: str) -> bool:
-    """Return false if a directory has data, but its node.json is missing or damaged."""
+    """Return False if the directory has data but its node.json is missing or damaged, and True otherwise."""
     try:
         return read_identity(ReadOnlyFileSystem(), path) is not None or not has_data(path)
     except LogCorrupted:
@@ -236,7 +252,10 @@ def _has_identity(path: str) -> bool:
 
 
 def _own_id(path: str, state: State, raft_address: str | None) -> str:
-    """Return the member that a directory without node.json belongs to: the only one, or the one at that address."""
+    """Return the id of the member that owns a data directory whose node.json is lost.
+
+    This is the cluster's only member, or else the member whose address is `raft_address`.
+    """
     members = state.configuration.members
     candidates = [member for member, address in members.items() if len(members) == 1 or address == raft_address]
     if not candidates:
@@ -250,7 +269,7 @@ def _own_id(path: str, state: State, raft_address: str | None) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Restored:
-    """A restored backup. `cluster_id` is the id of the new cluster; the other fields describe the backup."""
+    """The result of a restore. `cluster_id` is the id of the new cluster; the other fields describe the backup."""
 
     cluster_id: str
     backup_cluster_id: str
@@ -261,9 +280,9 @@ class Restored:
 
 
 def restore(file: str, directory: str, node_id: str, raft_address: str, has_users: bool = True) -> Restored:
-    """Create a data directory from a backup, with its users if `has_users` is true.
+    """Create a data directory from a backup. The backup's users are removed if `has_users` is false.
 
-    Raises LogCorrupted or FormatUnknown for an invalid backup, DirectoryUnusable and BadAddress.
+    Raises LogCorrupted or FormatUnknown if the backup is invalid. Also raises DirectoryUnusable and BadAddress.
     """
     address = str(parse_advertised(raft_address))
     check_empty(os.path.abspath(os.path.expanduser(directory)))

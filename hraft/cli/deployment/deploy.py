@@ -1,4 +1,4 @@
-"""The subcommand deploy: writes the files with which other programs run and watch nodes. They are in `hraft/deploy/`."""
+"""`hraft deploy`: writes configuration files for systemd, Prometheus and Grafana, from the templates in `hraft/deploy/`."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ from hraft.errors import HraftError
 
 _UNITS: Final = ("hraft@.service", "hraft-http@.socket", "hraft-raft@.socket")
 _MONITORING: Final = ("prometheus.yml", "prometheus-alerts.yml", "grafana-dashboard.json")
-#: Replaced by the program of this installation.
+#: Matches the program in a unit's ExecStart line. It is replaced with the path of this installation's `hraft`.
 _PROGRAM: Final = re.compile(r"(?<=^ExecStart=)\S+", re.MULTILINE)
-#: The unit hides these directories from the node (ProtectHome, PrivateTmp).
+#: The systemd unit hides these directories from the node (ProtectHome, PrivateTmp), so hraft must not be installed in them.
 _HIDDEN: Final = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")
 
 _NEXT_STEPS: Final = """
@@ -33,7 +33,7 @@ This opens the ports to the network. For all steps, with TLS and users, see docs
 
 @click.group()
 def deploy() -> None:
-    """Write files with which systemd runs a node, and Prometheus and Grafana watch it.
+    """Write files with which systemd runs a node, and Prometheus and Grafana monitor it.
 
     Files that you have changed are only replaced with --force.
     """
@@ -54,9 +54,9 @@ def systemd(session: Session, directory: Path, force: bool) -> None:
     DIR is /etc/systemd/system by default.
     """
     program = _program()
-    # Twisted caches its list of plugins, and the node may not write it later.
+    # Make Twisted write its plugin cache now, because the node may lack the permission to write it when it runs under systemd.
     list(getPlugins(IServiceMaker))
-    # In a unit, % begins a specifier, and quotes keep spaces.
+    # Escape the path for a systemd unit: % starts a specifier and must be doubled, and a path with spaces needs quotes.
     quoted = f'"{program}"'.replace("%", "%%") if " " in str(program) else str(program).replace("%", "%%")
     _write(session, directory, ((name, _PROGRAM.sub(lambda _: quoted, text)) for name, text in _files(_UNITS)), force)
     if session.printing.is_terminal and not session.printing.is_json:
@@ -77,10 +77,11 @@ def prometheus(session: Session, directory: Path, force: bool) -> None:
 
 
 def _program() -> Path:
-    """Return the hraft command of this installation. Raises HraftError if the unit could not run it."""
+    """Return the path of this installation's `hraft` program. Raises HraftError if the systemd unit could not run it."""
     program = Path(sysconfig.get_path("scripts"), "hraft")
     way_out = "install hraft in a virtual environment for all users, with the python3 of the system, and run it from there"
-    # In a virtual environment, the interpreter is a link. An editable installation has its code in another place.
+    # The node needs the script, the interpreter and the package. Symlinks are resolved, because the interpreter of a virtual
+    # environment is a symlink. The package is checked separately, because an editable installation keeps it elsewhere.
     for needed in (program, Path(sys.executable), Path(__file__).parents[2]):
         for path in (needed, needed.resolve()):
             if any(path.is_relative_to(hidden) for hidden in _HIDDEN):
@@ -96,7 +97,10 @@ def _files(names: Iterable[str]) -> Iterator[tuple[str, str]]:
 
 
 def _write(session: Session, directory: Path, files: Iterable[tuple[str, str]], is_forced: bool) -> None:
-    """Write all files, or none if one exists and differs."""
+    """Write the files, given as (name, text) pairs, into `directory`.
+
+    If any of them already exists with other contents, write nothing and raise HraftError, unless `is_forced` is true.
+    """
     changed = [(directory / name, text) for name, text in files if not _has(directory / name, text)]
     kept = [str(path) for path, _ in changed if path.exists()]
     if kept and not is_forced:

@@ -1,4 +1,4 @@
-"""The subcommand deploy kubernetes: prints a manifest from a template in `hraft/deploy/`."""
+"""`hraft deploy kubernetes`: prints a manifest from a template in `hraft/deploy/`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ RESTORE_MANIFEST: Final = "kubernetes-restore.yaml"
 
 
 def _matching(pattern: str, advice: str) -> Callable[[click.Context, click.Parameter, str | None], str | None]:
-    """Return a check for an option. No pattern allows a character that has a meaning inside the quotes of the templates."""
+    """Return a click callback that rejects an option value unless it matches `pattern`.
+
+    The values are inserted into quoted YAML strings without escaping, so no pattern allows a character that is special there.
+    """
 
     def check(context: click.Context, option: click.Parameter, value: str | None) -> str | None:
         if value is not None and not re.fullmatch(pattern, value):
@@ -39,7 +42,7 @@ def _matching(pattern: str, advice: str) -> Callable[[click.Context, click.Param
     "--name",
     default="hraft",
     show_default=True,
-    # Kubernetes appends 11 characters for a label of the pods, which can have 63.
+    # The limit is 52 characters, because Kubernetes appends 11 to the name in a pod label, and a label may have at most 63.
     callback=_matching(r"[a-z]([a-z0-9-]{0,50}[a-z0-9])?", "up to 52 small letters, digits and inner hyphens, a letter first"),
     help="Name of the StatefulSet, and of the Service for clients.",
 )
@@ -50,7 +53,8 @@ def _matching(pattern: str, advice: str) -> Callable[[click.Context, click.Param
     callback=_matching(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?", "up to 63 small letters, digits and inner hyphens"),
     help="Namespace of all objects.",
 )
-# With more, the first three pods could lose their volumes and start a new cluster while the others still have a majority.
+# At most 5 replicas are allowed. With more, a split brain is possible: the first three pods could lose their volumes and start a
+# new cluster, while the other pods still form a majority of the old cluster.
 @click.option("--replicas", type=click.IntRange(3, 5), default=3, show_default=True, help="Number of nodes.")
 @click.option(
     "--quota-mib",
@@ -77,7 +81,7 @@ def kubernetes(
     It needs two Secrets, for TLS and users: see docs/kubernetes.md.
     """
     template = (resources.files("hraft") / "deploy" / (RESTORE_MANIFEST if restore else MANIFEST)).read_text("utf-8")
-    # Unlike `substitute`, this leaves the $(VARIABLES) of Kubernetes alone.
+    # Use `safe_substitute`, because `substitute` would reject the $(VARIABLE) references that are meant for Kubernetes.
     manifest = Template(template).safe_substitute(
         image=image,
         name=name,
@@ -94,6 +98,9 @@ def kubernetes(
 
 
 def _memory_mib(quota_mib: int) -> int:
-    """Return the memory with which a quota is safe: the inverse of `hraft.server.memory_limit.MemoryShares.quota_bytes`."""
+    """Return the memory in MiB that a pod needs to hold a store of `quota_mib` safely.
+
+    This is the inverse of `hraft.server.memory_limit.MemoryShares.quota_bytes`.
+    """
     needed_mib = 3 * quota_mib + 160
     return max(400, needed_mib + min(ceil(needed_mib / 2), 1024))

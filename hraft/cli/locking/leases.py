@@ -1,4 +1,4 @@
-"""The subcommand lease."""
+"""The `hraft lease` commands, which grant, renew, show and revoke leases."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`hraft lock --show` and `hraft lock --break`: who holds a lock, and how to take it away."""
+"""`hraft lock --show`, which prints who holds a lock, and `hraft lock --break`, which forcibly releases it."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from hraft.lock_keys import LockHolder
 
 
 def show_locks(session: Session, name: str | None) -> None:
-    """Print who holds a lock, or all locks. Exit with code 1 if the lock is free."""
+    """Print the holders of the lock `name`, or of all locks if `name` is None. Exit with code 1 if the named lock is free."""
     found = _find(session, name)
     if session.printing.is_json:
         for each in found:
@@ -40,7 +40,10 @@ def show_locks(session: Session, name: str | None) -> None:
 
 
 def break_lock(session: Session, name: str, is_agreed: bool) -> None:
-    """Take a lock away from its holders, but not from clients that get it meanwhile. The user must agree for each one."""
+    """Take a lock away from its current holders. A client that acquires the lock in the meantime keeps it.
+
+    The user is asked to confirm each holder, unless `is_agreed` is true.
+    """
     found = _find(session, name)
     if not found:
         session.fail(LockTimeout(f"the lock {name!r} is free"))
@@ -63,12 +66,15 @@ def break_lock(session: Session, name: str, is_agreed: bool) -> None:
 
 
 async def _end(client: Client, fence: Fence) -> bool:
-    """Delete the key of the holder, which notices that within a third of the lifetime of its lease."""
+    """Delete a holder's lock key. Return False if that holder no longer has the lock.
+
+    The holder notices the loss within a third of its lease's TTL.
+    """
     return (await client.txn([fence.holds], [Delete(fence.key)])).succeeded
 
 
 def _find(session: Session, name: str | None) -> list[dict[str, Any]]:
-    """Return the holders of the locks with this name, or of all locks, as /v1/locks lists them."""
+    """Return the /v1/locks entries for the holders of the lock `name`, or of all locks if `name` is None."""
     wanted = None if name is None else bytes_of(name)
 
     async def ask(client: Client) -> list[dict[str, Any]]:

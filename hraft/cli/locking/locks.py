@@ -1,6 +1,7 @@
-"""The subcommands lock and elect, and `Child`, which runs a command only while a lease is valid.
+"""`hraft lock` and `hraft elect`, and the class `Child`, which runs a user's command only while a lease is valid.
 
-The command stays in the process group of `hraft`. So Ctrl-C, Ctrl-Z, pipes and reading from the terminal work as without `hraft`.
+The user's command stays in the process group of `hraft`. So Ctrl-C, Ctrl-Z, pipes and reading from the terminal work as they
+would without `hraft`.
 """
 
 from __future__ import annotations
@@ -29,20 +30,25 @@ from hraft.client.recipes.contender import Contender, this_program
 from hraft.client.recipes.elections import Incumbent
 from hraft.client.transactions import Fence
 
-#: How often the processes are checked while they end.
+#: The interval for polling whether the command's processes have exited, once they are being terminated.
 _LOOK_SECONDS = 0.05
-#: Without news of the lease, SIGTERM is sent when this part of its time is left, and SIGKILL when that part is left.
+#: If the lease cannot be renewed, the command gets SIGTERM when `_TERMINATE_PART` of the lease's TTL is left, and SIGKILL when
+#: `_KILL_PART` is left.
 _TERMINATE_PART, _KILL_PART = 1 / 5, 1 / 10
-#: Python ignores these from its start on. The command must not inherit that.
+#: Python ignores these signals from startup. They are reset to their default action for the child process, which would otherwise
+#: ignore them too.
 _IGNORED_BY_PYTHON = tuple(getattr(signal, name) for name in ("SIGPIPE", "SIGXFSZ") if hasattr(signal, name))
-#: Sent by the terminal to the whole process group.
+#: The signals for Ctrl-C and Ctrl-\. The terminal sends them to the whole foreground process group.
 _KEYS = frozenset(getattr(signal, name) for name in ("SIGINT", "SIGQUIT") if hasattr(signal, name))
 
 
 class Child:
-    """One command. It inherits stdin, stdout, stderr and ignored signals, so that `nohup` holds for it, too.
+    """A child process that runs the user's command, and that is terminated before the lock's lease can expire.
 
-    On Linux all its descendants end with it; elsewhere only the command itself.
+    A timer watches the remaining time of the lease. If the lease is not renewed, the command gets SIGTERM and later SIGKILL. On
+    Linux, all its descendants are terminated with it; on other systems, only the command itself is.
+
+    The command inherits stdin, stdout and stderr. It also inherits ignored signals, so `nohup` applies to it.
     """
 
     def __init__(
@@ -53,11 +59,11 @@ class Child:
         ttl_seconds: float,
         remaining_seconds: Callable[[], float],
     ) -> None:
-        """Start the command. `remaining_seconds()` returns how long the lease is certainly valid, out of `ttl_seconds`.
+        """Start the command. Raises OSError if it cannot be executed.
 
-        Raises OSError if the command cannot be executed.
+        `ttl_seconds` is the full lifetime of the lease, and `remaining_seconds()` returns how much longer it is certainly valid.
         """
-        #: Whether it was ended because of the lease.
+        #: Whether the command was terminated because the lock was lost, or its lease was about to expire.
         self.is_lost = False
         self._reactor = reactor
         self._ttl_seconds = ttl_seconds
@@ -67,12 +73,12 @@ class Child:
         self._timer: IDelayedCall | None = None
         self._waiting: list[Deferred[int]] = []
         processes.adopt_orphans()
-        # With a handler, this process stops only when the command has stopped. Otherwise a command that ignores Ctrl-Z would
-        # continue while the lease is not renewed.
+        # Install no-op handlers, so that Ctrl-Z does not suspend this process directly. `_stopped` suspends it once the command
+        # has been suspended. Otherwise a command that ignores Ctrl-Z would keep running while the lease is not renewed.
         for number in (signal.SIGTSTP, signal.SIGTTIN):
             if signal.getsignal(number) == signal.SIG_DFL:
                 signal.signal(number, lambda *_: None)
-        # Twisted's spawnProcess would reset ignored signals.
+        # The command is started with posix_spawnp, because Twisted's spawnProcess would reset ignored signals.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, ()) - _KEYS
         self._pid = processes.start_program(
             lambda words: os.posix_spawnp(words[0], words, environment, setsigmask=mask, setsigdef=_IGNORED_BY_PYTHON), command
@@ -81,7 +87,10 @@ class Child:
         self._watch_lease()
 
     async def ended(self) -> int:
-        """Wait for the end, and return the exit code as a shell does. Cancelling this ends all processes first."""
+        """Wait until the command has ended, and return its exit code as a shell would report it.
+
+        If the wait is cancelled, all of the command's processes are terminated before CancelledError is raised.
+        """
         try:
             return await self._end()
         except CancelledError:
@@ -95,15 +104,15 @@ class Child:
         return end
 
     def terminate(self) -> None:
-        """Send SIGTERM to all processes, and SIGKILL to those that remain after the grace period."""
+        """Send SIGTERM to the command and its descendants, and SIGKILL to those that remain after the grace period."""
         if self._kill_at_seconds is None:
             self._kill_at_seconds = self._reactor.seconds() + processes.GRACE_SECONDS
             self._signal_all(signal.SIGTERM)
-            self._signal_all(signal.SIGCONT)  # A stopped process handles no signal.
+            self._signal_all(signal.SIGCONT)  # A suspended process handles SIGTERM only after it is resumed.
             self._look()
 
     def lose(self) -> None:
-        """Kill all processes at once: another holder may have entered."""
+        """Kill the command and its descendants immediately, because another client may already hold the lock."""
         self.is_lost = True
         self._kill_at_seconds = self._reactor.seconds()
         self._look()
@@ -111,7 +120,7 @@ class Child:
     # --- the lease -------------------------------------------------------------------------------
 
     def _watch_lease(self) -> None:
-        """End the command in time if the lease is not renewed."""
+        """Terminate the command if the lease is about to expire. Otherwise, schedule the next check."""
         spare_seconds = self._remaining_seconds() - self._ttl_seconds * _TERMINATE_PART
         if spare_seconds > 0:
             self._schedule(spare_seconds, self._watch_lease)
@@ -120,12 +129,13 @@ class Child:
             self.terminate()
 
     def _look(self) -> None:
-        """Check regularly whether to kill the processes, until all have ended."""
+        """Poll until all of the command's processes have exited. Send SIGKILL when the grace period or the lease runs out."""
         assert self._kill_at_seconds is not None
         is_expiring = self._remaining_seconds() <= self._ttl_seconds * _KILL_PART
         if is_expiring or self._reactor.seconds() >= self._kill_at_seconds:
             self._signal_all(signal.SIGKILL)
-        # Not by the list of descendants: /proc can lack a process whose parent ends meanwhile.
+        # The reaper thread runs until no child process is left, so it shows whether any remain. Listing the descendants in /proc
+        # is not reliable for this: the list can miss a process whose parent exits during the scan.
         if self._code is None or self._reaper.is_alive():
             self._schedule(_LOOK_SECONDS, self._look)
         else:
@@ -145,7 +155,10 @@ class Child:
         processes.signal_all(number, self._pid if self._code is None else None)
 
     def _reaped(self, pid: int, status: int) -> None:
-        """In the thread of the reaper, which also waits for adopted orphans."""
+        """Pass a status change of the command to the reactor thread.
+
+        This is called in the reaper thread for every child process, including adopted orphans, which are ignored here.
+        """
         if pid == self._pid:
             self._reactor.callFromThread(self._stopped if os.WIFSTOPPED(status) else self._exited, status)
 
@@ -153,10 +166,11 @@ class Child:
         code = os.waitstatus_to_exitcode(status)
         self._code = processes.shell_code(code)
         if self._remaining_seconds() <= 0:
-            # This process was paused, and its timers have not fired yet. The command may have run without the lock.
+            # The lease has expired unnoticed, because this process was suspended and its timers have not fired yet. Treat the
+            # lock as lost, because the command may have run without it.
             self.lose()
         elif code < 0:
-            # The command was killed, so it could not end its child processes.
+            # The command was killed by a signal and could not clean up, so terminate its remaining child processes.
             self.terminate()
         elif self._kill_at_seconds is None:
             self._finish(self._code)
@@ -169,15 +183,18 @@ class Child:
                 each.callback(code)
 
     def _stopped(self, _: int) -> None:
-        """Stop as well, so that the shell notices, until the shell continues the whole job.
+        """Suspend this process after the command was suspended (Ctrl-Z), and return when the shell resumes the job.
 
-        Nothing may run meanwhile, since the lease is not renewed. Without a terminal there is no such shell: the lock stays held.
+        The shell only notices a suspended job when this process stops. All of the command's processes are suspended first,
+        because the lease is not renewed in the meantime.
+
+        Without a terminal, there is no shell that would resume the job. This process then keeps running, and keeps the lock.
         """
         if self._kill_at_seconds is not None or not _has_terminal():
             return
         self._signal_all(signal.SIGSTOP)
         handler = signal.signal(signal.SIGTSTP, signal.SIG_DFL)
-        # To this thread, so that it takes effect before the next line.
+        # Send the signal to this very thread, so that the process is suspended before the next line runs.
         signal.pthread_kill(get_ident(), signal.SIGTSTP)
         signal.signal(signal.SIGTSTP, handler)
         if self._remaining_seconds() > self._ttl_seconds * _KILL_PART:
@@ -187,11 +204,13 @@ class Child:
 
 
 def leave_keys_to_child(is_running: Callable[[], bool], end: Callable[[int], None]) -> None:
-    """Call `end(number)` for SIGINT and SIGQUIT, except for Ctrl-C and Ctrl-\\ while a command is running.
+    """Call `end(number)` on SIGINT and SIGQUIT, unless the signal comes from the terminal while the user's command is running.
 
-    The terminal sends those to the command, too, which decides what they mean: an interactive shell goes on. To be called before
-    the first request, which may start threads: the signals are blocked in this thread and those that it starts from now on.
-    Without sigwaitinfo (macOS) nothing is changed.
+    The terminal sends Ctrl-C and Ctrl-\\ to the command, too, and the command decides what they mean. An interactive shell, for
+    example, keeps running.
+
+    Call this before the first request, because a request may start threads. The signals are blocked only in the calling thread
+    and in the threads that it starts afterwards. On systems without sigwaitinfo (macOS), this function does nothing.
     """
     numbers = {number for number in _KEYS if signal.getsignal(number) != signal.SIG_IGN}
     if not numbers or not hasattr(signal, "sigwaitinfo"):
@@ -209,7 +228,7 @@ def leave_keys_to_child(is_running: Callable[[], bool], end: Callable[[int], Non
 
 
 def _has_terminal() -> bool:
-    """Whether this process has a controlling terminal."""
+    """Return whether this process has a controlling terminal."""
     try:
         os.close(os.open("/dev/tty", os.O_RDWR | os.O_NOCTTY | os.O_CLOEXEC))
     except OSError:
@@ -233,7 +252,10 @@ wait_option = click.option(
 
 
 class Locking(click.Command):
-    """A command line that ends with another one: `hraft lock --ttl 5 NAME sh -e SCRIPT` means `... NAME -- sh -e SCRIPT`."""
+    """A click command whose last arguments are another command line, with or without a separating `--`.
+
+    For example, `hraft lock --ttl 5 NAME sh -e SCRIPT` is parsed as `hraft lock --ttl 5 NAME -- sh -e SCRIPT`.
+    """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Insert `--` before COMMAND if it is missing, because the options after it belong to COMMAND."""
@@ -282,18 +304,19 @@ def lock(
     """Hold the lock NAME while COMMAND runs (hraft lock NAME -- COMMAND ...), or until Ctrl-C without a command.
 
     The exit code is that of the command; 1 if the lock was not acquired in time; 6 if it was lost. The command and its child
-    processes are stopped before the lock can expire, and when this program receives a signal. HRAFT_FENCE contains the fencing
-    token, which increases with each holder, and HRAFT_FENCE_KEY the key of the lock.
+    processes are stopped before the lock can expire, and when hraft receives a signal. The environment variable HRAFT_FENCE
+    contains the fencing token, which increases with each holder, and HRAFT_FENCE_KEY contains the lock key.
 
-    To protect a write to hraft, let its transaction compare the create_revision of HRAFT_FENCE_KEY with HRAFT_FENCE.
+    To make a write to hraft succeed only while the lock is held, send it in a transaction that compares the create_revision of
+    HRAFT_FENCE_KEY with HRAFT_FENCE.
 
-    After a signal, the command gets SIGTERM, and SIGKILL after 5 s. If the cluster does not respond, it gets SIGTERM when a fifth
-    of --ttl is left, and SIGKILL at a tenth. If the lock was broken, or Ctrl-Z has suspended hraft for more than --ttl, the
-    command is killed at once. Child processes are only stopped on Linux, and not if the command ends by itself while
-    the lock is held.
+    When hraft receives a signal, the command gets SIGTERM, and SIGKILL 5 s later. If the cluster does not respond, the command
+    gets SIGTERM when a fifth of --ttl is left, and SIGKILL when a tenth is left. If the lock was broken, or Ctrl-Z has suspended
+    hraft for more than --ttl, the command is killed at once. Child processes are only stopped on Linux. They are left running if
+    the command ends by itself while the lock is held.
 
-    A script without `#!` is run by `/bin/sh`. If the command cannot be run, for example without `chmod +x`, `hraft` ends with
-    exit code 2 before it takes the lock.
+    A script without `#!` is run by `/bin/sh`. If the command cannot be run, for example because it is not executable, `hraft`
+    exits with code 2 before it takes the lock.
     """
     if is_shown or is_broken:
         if command or (is_shown and is_broken):
@@ -334,7 +357,7 @@ def lock(
 
 
 class CommandRunner:
-    """Runs a command while a lock is held. Raises UsageError if it cannot be run."""
+    """Runs a user's command while a lock is held. The constructor raises UsageError if the command cannot be run."""
 
     def __init__(self, command: tuple[str, ...]) -> None:
         if not hasattr(os, "posix_spawnp"):
@@ -346,18 +369,21 @@ class CommandRunner:
         self._is_started = False
 
     def prepare(self) -> None:
-        """Take over the signals of the terminal. Call this before the first request."""
+        """Set up the handling of SIGINT and SIGQUIT. Call this before the first request, which may start threads."""
         from hraft.cli.reactor import end
 
         leave_keys_to_child(lambda: self._is_started, end)
 
     async def run(self, held: Contender, **variables: str) -> int | None:
-        """Return the exit code of the command, or None if it was ended because of the lock."""
+        """Run the command, and return its exit code, or None if it was terminated because the lock was lost or about to expire.
+
+        `held` holds the lock. `variables` are added to the command's environment.
+        """
         from twisted.internet import reactor
 
         fence, lease = held.fence, held.lease
         environment = {**os.environ, "HRAFT_FENCE": str(fence.revision), "HRAFT_FENCE_KEY": shown(fence.key), **variables}
-        # Before the start, since the command can already handle Ctrl-C while Child() has not returned.
+        # Set the flag before starting the command, because the command may already receive Ctrl-C before `Child()` returns.
         self._is_started = True
         child = Child(reactor, self._command, environment, lease.ttl_seconds, lambda: lease.remaining_seconds)
         held.on_lost(child.lose)

@@ -1,4 +1,4 @@
-"""The subcommand once: run a command once for each period in the whole cluster (`hraft.client.recipes.once`)."""
+"""`hraft once`: runs a command once per period across all machines, using `hraft.client.recipes.once`."""
 
 from __future__ import annotations
 
@@ -23,14 +23,18 @@ from hraft.client.recipes.once import Job
 from hraft.durations import parse_whole_seconds
 
 _LONGEST_INTERVAL_SECONDS = 99_999 * 7 * 86_400
-#: The first Monday of Unix time.
+#: The Unix time of the first Monday after the epoch. Weekly periods are counted from it, so that they begin on Mondays.
 _MONDAY_SECONDS = 4 * 86_400
 
 
 def present_period(every: str, now: Callable[[], float] = time.time) -> str:
-    """Return the beginning of the interval, such as "1d", that contains the present Unix time. Raises ValueError."""
+    """Return the start of the current period as a UTC timestamp, for periods of the length `every`, such as "1d".
+
+    Raises ValueError if `every` is not a valid interval.
+    """
     try:
-        interval_seconds = 0 if ":" in every else parse_whole_seconds(every)  # 03:00 looks like a time of day.
+        # Reject values such as 03:00, because the user probably means a time of day and not a duration.
+        interval_seconds = 0 if ":" in every else parse_whole_seconds(every)
     except ValueError:
         interval_seconds = 0
     if not 0 < interval_seconds <= _LONGEST_INTERVAL_SECONDS:
@@ -59,15 +63,16 @@ def once(
 ) -> None:
     """Run COMMAND unless JOB is done for this period or a later one (hraft once JOB --every 1d -- COMMAND ...).
 
-    A period is done when COMMAND has ended with 0. Meanwhile other machines wait, and one of them takes over if it fails or its
-    machine dies, even if that happens after its work. The exit code is 0 if the period was done already; otherwise as for `hraft
-    lock`. HRAFT_PERIOD contains the period, and HRAFT_FENCE the fencing token.
+    A period is done when COMMAND has exited with code 0. While COMMAND runs, other machines wait. One of them takes over if
+    COMMAND fails or its machine dies, even if COMMAND had already done its work. The exit code is 0 if the period was done
+    already; otherwise it is the same as for `hraft lock`. The environment variable HRAFT_PERIOD contains the period, and
+    HRAFT_FENCE the fencing token.
 
-    With --every, the period is the start of the present interval by the machine's clock, such as `2027-03-01T00:00:00Z`. Days
-    begin at midnight UTC, and weeks on Monday. For months, pass `--period "$(date -u +%Y-%m)"`.
+    With --every, the period is the start of the current interval according to this machine's clock, such as
+    `2027-03-01T00:00:00Z`. Days begin at midnight UTC, and weeks on Monday. For months, pass `--period "$(date -u +%Y-%m)"`.
 
-    Marking a period as done can fail, for example in a full store. `hraft once` then reports that the job has run, keeps the
-    lock, and tries again. If it loses the lock first, it ends with exit code 6, and another machine may repeat the job.
+    Marking a period as done can fail, for example if the store is full. `hraft once` then reports that the job has run, keeps the
+    lock, and retries. If it loses the lock before it succeeds, it exits with code 6, and another machine may run the job again.
     """
     if (every is None) == (period is None):
         raise click.UsageError("pass either --every, such as --every 1d, or --period")
@@ -80,7 +85,7 @@ def once(
     runner = CommandRunner(command)
 
     def tell(text: str, is_usual: bool = True) -> None:
-        # Cron sends a mail for any output.
+        # Print routine messages only to a terminal, because cron sends an email for any output.
         if not session.printing.is_json and (sys.stderr.isatty() or not is_usual):
             complain(f"hraft: {text}")
 

@@ -1,6 +1,6 @@
-"""The subcommand bench: measures the throughput and latency of a cluster. It deletes its keys afterwards.
+"""`hraft bench`: measures the throughput and latency of a cluster, and then deletes the keys that it has written.
 
-It sends requests over plain connections, because the overhead of the client library would distort the results.
+It writes HTTP requests directly to its connections, because the overhead of the client library would distort the results.
 """
 
 from __future__ import annotations
@@ -34,7 +34,10 @@ PREFIX = "hraft-bench/"
 
 
 class Asker(Protocol):
-    """A connection that sends one request after the other. It parses only the length of each response."""
+    """An HTTP connection that sends one request at a time until the time `until`, and records the latency of each.
+
+    It parses only the status and the length of each response.
+    """
 
     def __init__(self, request: Callable[[], bytes], seconds: Callable[[], float], until: float) -> None:
         self._request = request

@@ -1,4 +1,4 @@
-"""`Claim`: what a node reports at /v1/discovery about its cluster, and about the other clusters that it sees."""
+"""Requests a node's `Claim`: what it reports at /v1/discovery about its own cluster and other clusters that it has detected."""
 
 from __future__ import annotations
 
@@ -13,9 +13,10 @@ from hraft.client.wire.messages import Request, Response, check_success
 
 
 class Claim(msgspec.Struct, frozen=True):
-    """The fields of `hraft.web.admin.cluster.ClusterClaim` that commands use, and the name of the node.
+    """What a node reports about its cluster at /v1/discovery, so that a split brain can be detected.
 
-    A field is None or empty if the release of the node does not report it. Releases before 0.6 report only `cluster`.
+    This has the node's name, and those fields of `hraft.web.admin.cluster.ClusterClaim` that the command-line tool uses. A field
+    is None or empty if the node's release does not report it. Releases before 0.6 report only `cluster`.
     """
 
     #: The name of the cluster, as in the header X-Hraft-Cluster.
@@ -39,15 +40,16 @@ class _Discovery(msgspec.Struct):
 
 
 def cluster_name(cluster_id: str) -> str:
-    """Return the name that claims use for the cluster with this id.
+    """Return the name of the cluster with this id, as it appears in `Claim.cluster` and in the X-Hraft-Cluster header.
 
-    This repeats `hraft.http.messages.cluster_name`, whose layer commands may not import. The name is the same in all releases.
+    This duplicates `hraft.http.messages.cluster_name`, because the command-line tool may not import `hraft.http`. All releases
+    compute the same name.
     """
     return "".join(blake2b(part.encode(), digest_size=8).hexdigest() for part in (cluster_id[:16], cluster_id))
 
 
 def read_claim(response: Response) -> Claim | None:
-    """Return the claim in a response of /v1/discovery, or None if the response names no cluster."""
+    """Parse a response of /v1/discovery. Return None if the response does not identify a cluster."""
     try:
         document = msgspec.json.decode(response.body, type=_Discovery)
     except (msgspec.DecodeError, UnicodeDecodeError):
@@ -60,7 +62,7 @@ def read_claim(response: Response) -> Claim | None:
 
 
 async def claim_at(caller: Caller, url: str) -> Claim | None:
-    """Return the claim of the node at this URL, or None if the node does not respond or names no cluster."""
+    """Request /v1/discovery from the node at `url`. Return None if it does not respond or does not identify its cluster."""
     try:
         return read_claim(await caller.call_node(url, Request("GET", "/v1/discovery")))
     except ClientError:
@@ -68,7 +70,10 @@ async def claim_at(caller: Caller, url: str) -> Claim | None:
 
 
 async def claim_without_login(caller: Caller, url: str) -> Claim:
-    """Return the claim of the node at this URL, and send no credentials. Raises ClientError if there is no claim."""
+    """Request /v1/discovery from the node at `url` without sending credentials.
+
+    Raises ClientError if the node does not respond or does not identify its cluster.
+    """
     claim = read_claim(await _without_credentials(caller).call_node(url, Request("GET", "/v1/discovery")))
     if claim is None:
         raise BadResponse(f"{url}: the response names no cluster")
@@ -76,12 +81,13 @@ async def claim_without_login(caller: Caller, url: str) -> Claim:
 
 
 async def read_without_login(caller: Caller, url: str, path: str) -> bytes:
-    """Return the response body for a path of the node at this URL, and send no credentials. Raises ClientError."""
+    """Request `path` from the node at `url` without sending credentials, and return the response body. Raises ClientError."""
     return check_success(await _without_credentials(caller).call_node(url, Request("GET", path))).body
 
 
 def _without_credentials(caller: Caller) -> Caller:
-    # The copy shares the connections and the scope of the original, so it ends with the client.
+    # The shallow copy shares the connections and the cancellation scope of `caller`, so closing the client also ends the copy's
+    # requests.
     anonymous = copy(caller)
     anonymous.credentials = None
     return anonymous

@@ -1,4 +1,4 @@
-"""The subcommands status, members and transfer."""
+"""The commands `hraft status`, `hraft members` and `hraft transfer`."""
 
 from __future__ import annotations
 
@@ -25,23 +25,27 @@ T = TypeVar("T")
 
 
 async def leaders_view(client: Client, session: Session) -> tuple[ClusterView, str]:
-    """Return the leader's view of the cluster, or that of another node if the leader does not respond, and the URL that sent it.
+    """Return the leader's view of the cluster, and the URL that returned it.
 
-    Only the leader has the progress of all members, and the members that a removed node reports may be outdated, like its
-    opinion that there is no leader. Raises the errors of the client if no node responds.
+    If the leader does not respond, return another node's view instead. The leader's view is preferred for two reasons. Only the
+    leader tracks the progress of all members. And a node that was removed from the cluster may report outdated members, or
+    wrongly report that there is no leader.
+
+    Raises ClientError if no node responds.
     """
     first = await client.cluster()
     first_url = session.caller.last_url
     if is_fresh(first):
         return first, first_url
-    # The node has just requested the progress from the leader, whose own address may only work between nodes.
+    # Try the same node again first. The request above has made it fetch the members' progress from the leader, and the leader's
+    # own address may be reachable only from other nodes.
     again = None if first.leader_id is None else await view_at(client, first_url)
     if again is not None and is_fresh(again) and again.cluster_id == first.cluster_id:
         return again, first_url
     views: dict[str | None, ClusterView | None] = {first_url: first} if first.leader_id is None else {}
 
     async def view_of(url: str | None) -> ClusterView | None:
-        # Once for each node, because one that does not respond takes seconds.
+        # Cache the result for each URL, because a request to an unresponsive node takes seconds.
         if url not in views:
             views[url] = await view_at(client, url)
         return views[url]
@@ -62,7 +66,7 @@ def _leader_url(view: ClusterView) -> str | None:
     return next((url_of(member.http_address) for member in view.members if member.is_leader and member.http_address), None)
 
 
-#: A node that has not responded to `status` and `members` for this time is reported as unreachable.
+#: `hraft status` and `hraft members` report a node as unreachable if it does not respond within this time.
 _NODE_TIMEOUT_SECONDS = 3.0
 
 
@@ -70,10 +74,13 @@ _NODE_TIMEOUT_SECONDS = 3.0
 
 
 class _Report(NamedTuple):
-    """The status of the members, the ids of the clusters behind the endpoints, and whether a split brain pauses a member."""
+    """The data that `hraft status` prints."""
 
+    #: The status of each member.
     nodes: list[dict[str, Any]]
+    #: The ids of the clusters that respond at the endpoints.
     clusters: set[str]
+    #: Whether a member has stopped serving clients because of a split brain.
     is_paused: bool = False
 
 
@@ -99,7 +106,7 @@ def status(session: Session, follow: bool, interval_seconds: float) -> None:
     async def once(client: Client) -> _Report:
         return await _look(client, session)
 
-    # Nodes that do not respond are part of the result, so waiting for them is pointless.
+    # Use a short timeout. Unresponsive nodes are reported in the result, so there is no point in waiting long for them.
     session.node_timeout_seconds = _NODE_TIMEOUT_SECONDS
     session.timeout_seconds = min(session.timeout_seconds, _NODE_TIMEOUT_SECONDS)
     if follow:
@@ -113,12 +120,15 @@ def status(session: Session, follow: bool, interval_seconds: float) -> None:
 
 
 async def _look(client: Client, session: Session) -> _Report:
-    """Return the status of all members, and the clusters behind the endpoints; without a cluster view, those of the endpoints."""
+    """Collect the status of all members, and the ids of the clusters that respond at the endpoints.
+
+    If no node returns the list of members, collect only the status of each endpoint.
+    """
     urls = listed_urls(session)
     try:
         view, view_url = await leaders_view(client, session)
     except (LoginNeeded, Forbidden):
-        # Authentication failed. Other nodes would return the same error.
+        # The credentials are missing or were rejected. Do not try the other nodes, because they would return the same error.
         raise
     except ClientError:
         nodes = _with_lags(list(_ask_all(client, {url: url for url in sorted(urls)}, None).values()))
@@ -163,7 +173,11 @@ def _alarms_of(nodes: list[dict[str, Any]], *kinds: str) -> list[dict[str, Any]]
 
 
 def _has_unreported_quorum(nodes: list[dict[str, Any]], view: ClusterView) -> bool:
-    """Return whether unreached voters must be online, but it is unknown which: a follower of hraft 0.2 has no contacts."""
+    """Return whether some voters that this command cannot reach must be online, although it is unknown which ones.
+
+    This happens when the reachable voters are a minority but report a quorum, and one of them is a follower that runs hraft 0.2.
+    Such a follower does not report the leader's last contact with each member.
+    """
     if any(member.last_contact_seconds is not None for member in view.members):
         return False
     reached = [node for node in nodes if node["online"]]
@@ -172,7 +186,11 @@ def _has_unreported_quorum(nodes: list[dict[str, Any]], view: ClusterView) -> bo
 
 
 def _ask_all(client: Client, urls: dict[str, str], cluster_id: str | None) -> dict[str, dict[str, Any]]:
-    """Request the status of these nodes in parallel. With `cluster_id`, they are members, and `urls` has their names."""
+    """Request the status of several nodes in parallel. `urls` maps a name for each node to its URL.
+
+    If `cluster_id` is given, the names are member names. A response from another cluster, or from a node with another name, is
+    then reported as an error.
+    """
     answers: dict[str, dict[str, Any]] = {}
 
     def ask(name: str, url: str) -> None:
@@ -209,7 +227,7 @@ def _node(told: dict[str, Any]) -> dict[str, Any]:
         "commit_index": told["commit_index"],
         "applied_index": told["applied_index"],
         "snapshot_index": told["snapshot_index"],
-        # An application with its own state machine has neither.
+        # A node that runs an application's own state machine reports neither `revision` nor `keys_count`.
         "revision": told.get("revision"),
         "keys_count": told.get("keys_count"),
         "age_ms": told["age_ms"],
@@ -223,10 +241,10 @@ def _node(told: dict[str, Any]) -> dict[str, Any]:
 
 
 _COLUMNS = ("ID", "ROLE", "TERM", "LEADER", "COMMITTED", "APPLIED", "LAG", "REVISION", "KEYS", "AGE", "FREE DISK", "VERSION")
-#: The most important ones first, because the last ones are omitted on a narrow terminal.
+#: The columns for a terminal, in order of importance, because the last columns are omitted if the terminal is narrow.
 _TERMINAL_COLUMNS = ("ID", "ROLE", "TERM", "LAG", "KEYS", "FREE DISK", "REVISION", "VERSION")
 _UNREACHABLE = "unreachable"
-#: What is reported about a member that has not responded, by whether it is online.
+#: The message for a member that has not responded, keyed by whether the member is online. None means unknown.
 _UNREACHED = {
     True: "is online, but this command cannot reach it",
     None: "may be online, but this command cannot reach it",
@@ -279,7 +297,7 @@ def _print(session: Session, report: _Report) -> None:
 
 
 def _summary(nodes: list[dict[str, Any]], is_paused: bool) -> str:
-    """Return how many members are online, and how many voters may still fail."""
+    """Return a line that states how many members are online, and how many more voter failures the cluster tolerates."""
     online = [node for node in nodes if node["online"]]
     reached = [node for node in nodes if "error" not in node]
     voters_count = sum(node["voter"] for node in nodes)
@@ -294,13 +312,13 @@ def _summary(nodes: list[dict[str, Any]], is_paused: bool) -> str:
 
 
 def _with_lags(nodes: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Return how many committed entries each node has not applied yet."""
+    """Return the nodes with a `lag` field added: the number of committed entries that the node has not applied yet."""
     committed = max((node["commit_index"] for node in nodes if "error" not in node), default=0)
     return [node if "error" in node else {**node, "lag": max(0, committed - node["applied_index"])} for node in nodes]
 
 
 def _alarm_lines(nodes: list[dict[str, Any]], has_leader: bool) -> list[str]:
-    """Return the alarms of all nodes without duplicates.
+    """Return a line for each alarm of the nodes, without duplicates.
 
     The advice to stop the nodes of another cluster is left out if the other cluster may be the only one that works.
     """
@@ -312,7 +330,7 @@ def _alarm_lines(nodes: list[dict[str, Any]], has_leader: bool) -> list[str]:
             lines.append(f"ALARM foreign_member: {alarm['detail']}")
         elif alarm["kind"] != "split_brain":
             lines.append(f"ALARM {alarm['kind']}: {alarm['detail']}; {alarm['advice']}")
-    # Each member raises `split_brain` for itself, usually with the same detail.
+    # Each member raises its own `split_brain` alarm, usually with the same detail. Print one line for each distinct detail.
     names_by_detail: dict[str, set[str]] = {}
     for alarm in split_brain:
         names_by_detail.setdefault(alarm["detail"], set()).update(alarm["members"])
@@ -427,7 +445,8 @@ def remove(session: Session, node_id: str) -> None:
 def replace(session: Session, node_id: str) -> None:
     """Let a new node replace a member that has lost its data.
 
-    The new node keeps the name. Rejected while the old one responds, and if the cluster would lose its quorum.
+    The new node takes over the member's name. The request is rejected while the old node still responds, or if the cluster would
+    lose its quorum.
     """
     _change(session, node_id, lambda client: client.replace_member(node_id))
     words = f"{node_id} can join again: start it with --join and an empty data directory, unless it is trying already"
@@ -453,7 +472,10 @@ def transfer(session: Session, node_id: str | None) -> None:
 
 
 def _change(session: Session, node_id: str | None, change: Callable[[Client], Awaitable[T]]) -> T:
-    """Return the result of a change of a member. The error for an unknown name lists the members."""
+    """Run `change`, a membership change or a leadership transfer that concerns `node_id`, and return its result.
+
+    If the change is refused and `node_id` is not a member, the names of the members are added to the error.
+    """
 
     async def body(client: Client) -> T:
         try:

@@ -25,9 +25,10 @@ from hraft.server.node_process import NodeProcess
 
 NODES_COUNT = 3
 FIRST_HTTP_PORT, FIRST_RAFT_PORT = 11000, 12000
-#: The distance to the next choice for a port that is in use. Nodes that are started by hand often have the ports in between.
+#: If a port is in use, the port this much higher is tried next. The ports in between are skipped, because nodes that are started
+#: by hand often use them.
 _PORTS_STEP = 100
-#: How often the command checks whether a node has ended.
+#: The polling interval for user input and for nodes that have exited.
 _LOOK_SECONDS = 0.2
 
 
@@ -36,7 +37,7 @@ _LOOK_SECONDS = 0.2
 def dev(directory: Path | None) -> None:
     """Run three nodes on this machine until Ctrl-C.
 
-    Their data and logs are in DIRECTORY. Without it, they are in a temporary directory, which is deleted at the end.
+    The nodes keep their data and logs in DIRECTORY. By default they use a temporary directory, which is deleted at the end.
     """
     try:
         _run(directory)
@@ -64,12 +65,12 @@ def _run(directory: Path | None) -> None:
 
 
 def _exit(number: int, frame: object) -> NoReturn:
-    """Let the command end in an orderly way, so that it stops the nodes and deletes their temporary directory."""
+    """Handle a signal by raising SystemExit, so that the nodes are stopped and their temporary directory is deleted."""
     sys.exit(128 + number)
 
 
 def _create_nodes(directory: Path, stack: ExitStack) -> list[NodeProcess]:
-    """Return the nodes, with the usual ports or with free ones where these are in use."""
+    """Return the nodes, not yet started. They use the default ports, or other free ports where the defaults are in use."""
     http_ports, raft_ports = (
         [stack.enter_context(_reserve_port(first + number)).getsockname()[1] for number in range(NODES_COUNT)]
         for first in (FIRST_HTTP_PORT, FIRST_RAFT_PORT)
@@ -78,16 +79,18 @@ def _create_nodes(directory: Path, stack: ExitStack) -> list[NodeProcess]:
     for number, (http_port, raft_port) in enumerate(zip(http_ports, raft_ports, strict=True)):
         data = directory / f"node{number}"
         others = ",".join(f"localhost:{port}" for port in http_ports if port != http_port)
-        # The first node creates the cluster. After a restart with other ports, all nodes need the addresses of the others.
+        # On the first run, node 0 creates the cluster, so it gets no --join. On a restart, every node gets --join, because the
+        # ports of the other nodes may have changed.
         join = ["--join", others] if number or data.exists() else []
         nodes.append(NodeProcess(data, "--id", data.name, *join, http_port=http_port, raft_port=raft_port))
     return nodes
 
 
 def _reserve_port(usual_port: int) -> socket.socket:
-    """Find a free TCP port, the usual one if possible. Return a socket that holds the UDP port with the same number.
+    """Find a free TCP port, preferably `usual_port`, and return a socket that is bound to the UDP port with the same number.
 
-    That keeps another `hraft dev` away while the node starts or is killed. Otherwise its nodes could join this cluster.
+    The UDP socket reserves the port number. It keeps a second `hraft dev` from choosing the TCP port while the node is still
+    starting or has been killed. Otherwise the nodes of the second `hraft dev` could join this cluster.
     """
     for port in range(usual_port, 2**15, _PORTS_STEP):
         reservation = socket.socket(type=socket.SOCK_DGRAM)
@@ -125,9 +128,12 @@ def _explain(nodes: list[NodeProcess]) -> None:
 
 
 def _how_to_call() -> tuple[str, str]:
-    """Return the line that a new shell needs before it finds this program, if any, and the command."""
+    """Return how to run `hraft` in a new shell: a line that activates the virtual environment, and the command to type.
+
+    The line is empty if no activation is needed.
+    """
     programs, found = Path(sys.prefix, shell.PROGRAMS_FOLDER), shutil.which("hraft")
-    # pipx and uv put a link into a directory that all shells search.
+    # pipx and uv put a symlink to the program into a directory on every shell's PATH, so no activation is needed.
     is_global = found is not None and Path(found).parent != programs and Path(found).resolve().parent == programs.resolve()
     if not is_global and (programs / "activate").exists() and (programs / f"hraft{shell.PROGRAM_SUFFIX}").exists():
         return f"  {printable(shell.activation(programs))}\n", "hraft"
@@ -158,21 +164,25 @@ def _watch(nodes: list[NodeProcess]) -> NoReturn:
 
 
 def _read(descriptor: int, typed: SimpleQueue[bytes]) -> None:
-    """Pass on what the user types, until the end of the input. On Windows, only a thread can wait for that."""
+    """Put the user's input into the queue `typed`, until end of file.
+
+    This runs in a thread, because that is the only way to wait for input on Windows.
+    """
     while True:
         try:
             data = os.read(descriptor, 1024)
-        except OSError:  # In the background, the input belongs to the shell. After `fg`, it can be read again.
+        # Reading the terminal fails while this process is a background job. Keep trying, because it works again after `fg`.
+        except OSError:
             time.sleep(_LOOK_SECONDS)
             continue
         if not data:
             return
         typed.put(data)
-        time.sleep(_LOOK_SECONDS)  # An endless input must not fill the memory.
+        time.sleep(_LOOK_SECONDS)  # Throttle reading, so that endless input does not quickly fill the memory.
 
 
 def _stop(nodes: list[NodeProcess]) -> None:
-    """Stop all nodes. Another signal must not interrupt this, because the nodes would end as in a crash."""
+    """Stop all nodes gracefully. Further signals are ignored, because an interruption would end the nodes as in a crash."""
     for number in terminating_signals():
         signal.signal(number, signal.SIG_IGN)
     for node in nodes:

@@ -1,4 +1,7 @@
-"""The entry of `hraft serve` in the list of commands. `hraft.__main__` runs the node, before any of the command is loaded."""
+"""A placeholder that makes `hraft serve` appear in the list of commands.
+
+It does not run the node. `hraft.__main__` does that, before the rest of the command-line tool is imported.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,7 @@ import click
 
 class _WithoutOptions(click.Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Leave all arguments but --help alone: they are those of a node."""
+        """Parse only --help. All other arguments are meant for the node, and are ignored here."""
         return super().parse_args(ctx, [each for each in args if each in ctx.help_option_names])
 
 
@@ -15,7 +18,8 @@ class _WithoutOptions(click.Command):
 def serve() -> None:
     """Run a node.
 
-    This is `twist hraft` under a second name. `hraft serve --help` lists the options, as does twist-hraft(1).
+    This is another name for `twist hraft`. `hraft serve --help` and twist-hraft(1) list the options.
     """
-    # Options such as --cert would otherwise be taken for those of a client, and the node would run without them.
+    # This is only reached if options were given before `serve`. They are rejected, because an option such as --cert would be
+    # parsed as a client option, and the node would run without it.
     raise click.UsageError("write the options of a node after `serve`, and none before it")

@@ -1,4 +1,4 @@
-"""The subcommand top: which clients, requests and keys burden a cluster, for as long as it runs."""
+"""`hraft top`: continuously shows which clients, requests and keys cause the most load on a cluster."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from hraft.client.errors import Forbidden, LoginNeeded
 from hraft.errors import HraftError
 from hraft.net.addresses import url_of
 
-#: The lists of a response -> what their items are called here.
+#: Maps the name of each list in a /v1/requests response to its label in the KIND column.
 _KINDS: Final = {"clients": "client", "routes": "request", "prefixes": "keys"}
 _COLUMNS: Final = ("KIND", "NAME", "PER SECOND", "MEAN", "LONGEST")
 
@@ -32,7 +32,8 @@ _COLUMNS: Final = ("KIND", "NAME", "PER SECOND", "MEAN", "LONGEST")
 def top(session: Session, seconds: int, count: int | None, rows_count: int) -> None:
     """Show which clients, requests and keys keep the nodes busy, and the slowest requests.
 
-    The time of a request includes waiting for the disks and for other nodes. Watches are not counted. Requires an admin.
+    The duration of a request includes waiting for the disks and for other nodes. Watches are not counted. The command requires
+    the admin role.
     """
     session.silence_seconds += seconds
     session.run(lambda client: _watch(client, session, seconds, count, rows_count), run_in_reactor)
@@ -57,9 +58,10 @@ async def _watch(client: Client, session: Session, seconds: int, count: int | No
 
 
 async def _ask_all(client: Client, session: Session, seconds: int) -> tuple[list[dict[str, Any]], list[str]]:
-    """Return the responses of all members, and the names of those that did not respond at their addresses.
+    """Request the request statistics of all members. Return the responses, and the names of the members that did not respond.
 
-    If none does, as behind a load balancer, return the response of one node at the endpoint.
+    If no member responds at its own address, as behind a load balancer, the only response is that of the node that responds at
+    the command's endpoint.
     """
     members = (await client.cluster()).members
     endpoint = session.caller.last_url
@@ -80,7 +82,7 @@ async def _ask(client: Client, url: str, seconds: int) -> dict[str, Any]:
 
 
 def _merged(nodes: Iterable[dict[str, Any]]) -> dict[str, list[dict[str, Any]]]:
-    """Add up the results of all nodes."""
+    """Add up the request statistics of all nodes."""
     merged: dict[str, list[dict[str, Any]]] = {}
     for kind in _KINDS:
         uses: dict[str, dict[str, Any]] = defaultdict(lambda: {"count": 0, "total_ms": 0.0, "longest_ms": 0.0})

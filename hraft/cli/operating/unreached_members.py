@@ -1,4 +1,4 @@
-"""Finds out about members that a command cannot reach at their own addresses, as behind a load balancer or a port forward."""
+"""Determines the state of members that a command cannot reach directly, as behind a load balancer or a port forward."""
 
 from __future__ import annotations
 
@@ -16,13 +16,16 @@ from hraft.client.wire.encoding import read_object
 from hraft.client.wire.messages import Request, Response
 from hraft.net.addresses import url_of
 
-#: A member that its leader has not heard from for this time is offline.
+#: A member counts as offline if the leader has had no contact with it for this long.
 SILENT_SECONDS: Final = 1.0
 _PAUSE_SECONDS: Final = 0.05
 
 
 def is_fresh(view: ClusterView) -> bool:
-    """Return whether a view has the present progress of the members. On a follower, the leader's last contact is its age."""
+    """Return whether the members' progress in a cluster view is up to date.
+
+    In a view from a follower, `last_contact_seconds` of the leader is the age of that progress information.
+    """
     ages = [member.last_contact_seconds for member in view.members if member.is_leader]
     return any(age is not None and age < SILENT_SECONDS / 4 for age in ages)
 
@@ -33,17 +36,20 @@ def is_online(member: Member) -> bool:
 
 
 def has_quorum(status: dict[str, Any]) -> bool:
-    """Return whether the status of a node proves a quorum: a majority has just confirmed that its data is up to date."""
+    """Return whether a node's status proves that there is a quorum: a majority has just confirmed that its data is current."""
     return status["age_ms"] is not None and status["age_ms"] < 1000 * SILENT_SECONDS
 
 
 async def with_contacts(
     client: Client, caller: Caller, url: str, view: ClusterView, unreached: Collection[str] = ()
 ) -> ClusterView:
-    """Return the view with the leader's contacts, as the node or load balancer at `url` reports them within about a second.
+    """Return `view` updated with the leader's last contact with each member, by polling `url` for up to about a second.
 
-    A follower requests them from the leader when it is asked, so it has them the next time. The `unreached` members may have
-    stopped a moment ago, so they are only online in the result if the leader has heard from them after this call began.
+    `url` is a node or a load balancer. Polling is needed because a follower fetches the contact times from the leader only after
+    it has received a request, so they first appear in its next response.
+
+    `unreached` names the members that the command could not reach. They may have stopped a moment ago. So they count as online in
+    the result only if the leader has had contact with them since this call began.
     """
     driver = caller.driver
     began_at = driver.seconds()
@@ -65,14 +71,17 @@ async def with_contacts(
 
 
 def indirect(urls: Iterable[str], view: ClusterView) -> list[str]:
-    """Return the URLs that are not the address of a member, so that several nodes may be behind each."""
+    """Return the URLs that are not the address of any member. Each may be a load balancer with several nodes behind it."""
     own = {url_of(member.http_address) for member in view.members if member.http_address}
     return [url for url in urls if url not in own]
 
 
 async def responses_behind(caller: Caller, url: str, path: str, view: ClusterView) -> list[Response]:
-    """Request a path often enough that a load balancer probably passes it to each node, also to those of a second cluster."""
-    # A balancer of TCP chooses a node for each connection.
+    """Request `path` repeatedly from a URL that may be a load balancer, and return the successful responses.
+
+    There are enough requests that they probably reach every node behind the balancer, including the nodes of a second cluster.
+    """
+    # Use a new connection for each request, because a TCP load balancer chooses a node only once per connection.
     request = Request("GET", path, headers=(("Connection", "close"),))
     responses = []
     with suppress(ClientError):

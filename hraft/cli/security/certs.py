@@ -1,4 +1,4 @@
-"""The subcommand certs: a small certificate authority."""
+"""The `hraft certs` commands: a small certificate authority (CA)."""
 
 from __future__ import annotations
 
@@ -46,19 +46,21 @@ from hraft.operating_system.files import (
 
 # --- authority --------------------------------------------------------------------------------------
 #
-#     DIRECTORY/ca.pem  ca-key.pem      the authority
-#     DIRECTORY/NAME.pem  NAME-key.pem  a certificate that it has signed
+# All files are in one directory:
+#
+#     DIRECTORY/ca.pem  ca-key.pem      the CA's certificate and key
+#     DIRECTORY/NAME.pem  NAME-key.pem  a certificate that the CA has signed, and its key
 #
 # Keys use the curve P-256, and only their owner can read them. Only a renewal replaces existing files.
-# The authority may come from another program, so each certificate is verified before it is written.
+# Another program may have created the CA, so each new certificate is verified against it before it is written.
 
 
 AUTHORITY: Final = "ca"
 AUTHORITY_DAYS: Final = 3650
 DAYS: Final = 365
-#: Certificates are valid from this time before their creation, because the clocks of other machines may be slow.
+#: New certificates are backdated by this much, because the clocks of other machines may be behind.
 _CLOCK_SLACK = timedelta(minutes=5)
-#: What the certificate of an RSA-PSS key may prescribe for signatures, as OpenSSL prints it.
+#: Extracts the signature parameters that an RSA-PSS key requires from OpenSSL's text dump of its certificate.
 _PSS_RESTRICTIONS = re.compile(
     r"PSS parameter restrictions:\s+Hash Algorithm: (\S+).*\s+Mask Algorithm: MGF1 with (\S+).*\s+Minimum Salt Length: (\d+)"
 )
@@ -69,7 +71,7 @@ _HOST = re.compile(r"(\*\.)?[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?(\.[A-
 
 @dataclass(frozen=True, slots=True)
 class Made:
-    """The created files, and when the certificate expires."""
+    """The paths of a new certificate and its private key, and the time at which the certificate expires."""
 
     certificate: str
     key: str
@@ -77,7 +79,7 @@ class Made:
 
 
 def make_authority(directory: str, days: int = AUTHORITY_DAYS) -> Made:
-    """Create an authority in a directory, and the directory if it is missing. Raises CertificateUnusable."""
+    """Create a CA certificate and its key in `directory`, which is created if necessary. Raises CertificateUnusable."""
     folder = Path(directory)
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -93,7 +95,7 @@ def make_authority(directory: str, days: int = AUTHORITY_DAYS) -> Made:
 
 
 def sign_node(directory: str, name: str, hosts: Sequence[str], days: int = DAYS) -> Made:
-    """Create a certificate for a node with these host names and IP addresses. It is valid for servers and clients."""
+    """Create a certificate for a node with these host names and IP addresses. It is valid for TLS servers and TLS clients."""
     if not hosts:
         raise CertificateUnusable(f"node {name}: no host; pass the host names or IP addresses of the node with --host")
     return _sign(directory, name, [_subject(host) for host in hosts], (SERVER, CLIENT), days)
@@ -107,7 +109,7 @@ def sign_client(directory: str, name: str, days: int = DAYS) -> Made:
 def renew(directory: str, name: str, days: int = DAYS) -> Made:
     """Replace a certificate and its key with new ones for the same names and uses. Raises CertificateUnusable.
 
-    The present authority of the directory signs it. The old certificate may have expired, or be from another authority.
+    The CA that is now in `directory` signs the new certificate. The old certificate may have expired, or be from another CA.
     """
     if name != AUTHORITY:
         _check_name(name)
@@ -132,7 +134,11 @@ def renew(directory: str, name: str, days: int = DAYS) -> Made:
 
 
 def _check_own_file(folder: Path, name: str) -> None:
-    """Refuse a renewal that would remove the key from the file that a node reads, or write it over another file."""
+    """Raise CertificateUnusable unless the certificate's private key has a file of its own.
+
+    If the key is stored in the certificate file, a renewal would remove it from the file that the node reads. If the key file is
+    a symlink to the certificate or to a CA file, a renewal would overwrite that file.
+    """
     where, key_where = _paths(folder, name)
     is_linked = os.path.realpath(key_where) in map(os.path.realpath, (where, *_paths(folder, AUTHORITY)))
     if is_linked or (not key_where.exists() and b"PRIVATE KEY" in where.read_bytes()):
@@ -158,9 +164,10 @@ def _sign(
 def _issue(
     folder: Path, subject: x509.Name, extensions: Sequence[x509.ExtensionType], days: int, old_issuer: x509.Name | None = None
 ) -> tuple[list[x509.Certificate], ec.EllipticCurvePrivateKey]:
-    """Return a new, verified certificate, followed by its intermediate authorities, and its key. Raises CertificateUnusable.
+    """Create and verify a certificate that is signed by the CA in `folder`. Raises CertificateUnusable.
 
-    `old_issuer` has signed the certificate that the new one replaces.
+    Return the chain (the new certificate, followed by any intermediate CAs) and the new private key. For a renewal, `old_issuer`
+    is the issuer of the certificate that is being replaced.
     """
     where, key_where = _paths(folder, AUTHORITY)
     begins_at = _now()
@@ -168,17 +175,17 @@ def _issue(
     authority = load(files, (), begins_at.timestamp())
     [signer, *_] = authority.chain
     key = ec.generate_private_key(ec.SECP256R1())
-    # A certificate is invalid after its authority has expired.
+    # The certificate must not outlive the CA certificate, because it would be invalid from then on.
     ends_at = min(begins_at + timedelta(days=days), signer.not_valid_after_utc)
     builder = _builder(subject, signer.subject, key, begins_at, ends_at)
     builder = builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
     builder = builder.add_extension(_key_usage(signs=False), critical=True)
     builder = builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
-    # An authority chooses its identifier freely, and verifiers look for it by that.
+    # Copy the CA's own key identifier if it has one. A CA may choose any identifier, and verifiers use it to find the CA.
     own = extension_of(signer, x509.SubjectKeyIdentifier) or x509.SubjectKeyIdentifier.from_public_key(authority.key.public_key())
     builder = builder.add_extension(x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(own), critical=False)
     for extension in extensions:
-        # RFC 5280, Section 4.2.1.6.
+        # The subjectAltName extension must be critical if the subject is empty (RFC 5280, Section 4.2.1.6).
         builder = builder.add_extension(extension, critical=not subject and isinstance(extension, x509.SubjectAlternativeName))
     try:
         certificate = _signed(builder, signer, authority.key)
@@ -186,10 +193,13 @@ def _issue(
         raise CertificateUnusable(f"cannot sign with {key_where}: {error}; use another authority") from error
     issuers = issuers_in(authority.chain)
     chain = [certificate, *(each for each in issuers if each.subject != each.issuer)]
-    # Only the highest authority is trusted, because OpenSSL ignores the constraints of those above a trusted one.
+    # Trust only the topmost CA of the chain in the verification below. If an intermediate CA were trusted, OpenSSL would ignore
+    # the constraints of the CAs above it.
     roots = tuple(crypto.X509.from_cryptography(each) for each in authority.chain if each.subject == issuers[-1].subject)
     usages = [usage for usage in (SERVER, CLIENT) if is_for(certificate, usage)]
-    if old_issuer in (None, signer.subject):  # Only a change of the authority could take a use away from a certificate.
+    # Verify only the uses (server, client) that the CA allows. The exception is a renewal by a different CA: it is verified for
+    # all uses, because only a change of CA could take a working use away from the certificate.
+    if old_issuer in (None, signer.subject):
         usages = [usage for usage in usages if is_for(signer, usage)] or usages
     for usage in usages or (SERVER, CLIENT):
         if objection := objection_in_handshake(CertificateAndKey(tuple(chain), key, roots), usage, begins_at):
@@ -202,11 +212,11 @@ def _issue(
 
 
 def _signed(builder: x509.CertificateBuilder, signer: x509.Certificate, key: Any) -> x509.Certificate:
-    """Sign with the algorithm that the key of an authority requires."""
+    """Sign a certificate with the CA's `key`, using the signature algorithm that this key requires."""
     if signer.public_key_algorithm_oid != PublicKeyAlgorithmOID.RSASSA_PSS:
         has_own_digest = isinstance(key, ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey)
         return builder.sign(key, None if has_own_digest else hashes.SHA256())
-    # cryptography does not return the restrictions of a key.
+    # The `cryptography` package does not expose the restrictions of an RSA-PSS key, so parse them from OpenSSL's text dump.
     text = crypto.dump_certificate(crypto.FILETYPE_TEXT, crypto.X509.from_cryptography(signer)).decode("utf-8", "replace")
     found = _PSS_RESTRICTIONS.search(text)
     *names, salt_bytes = found.groups() if found else ("SHA2-256", "SHA2-256", "32")
@@ -247,7 +257,7 @@ def _subject(host: str) -> x509.GeneralName:
 
 
 def _paths(folder: Path, name: str) -> tuple[Path, Path]:
-    """Return the files of a certificate and of its key."""
+    """Return the paths of the certificate file and the key file for `name`."""
     return folder / f"{name}.pem", folder / f"{name}-key.pem"
 
 
@@ -260,7 +270,10 @@ def _chain_pem(chain: Sequence[x509.Certificate]) -> bytes:
 
 
 def _written(folder: Path, name: str, chain: Sequence[x509.Certificate], key: ec.EllipticCurvePrivateKey) -> Made:
-    """Write the key, then the certificate, which is useless without it. Detects existing files before it writes anything."""
+    """Write a new key file and a new certificate file. If either exists, write nothing and raise CertificateUnusable.
+
+    The key is written first, because the certificate is useless without it.
+    """
     where, key_where = _paths(folder, name)
     for path in (where, key_where):
         if path.exists():
@@ -280,7 +293,10 @@ def _written(folder: Path, name: str, chain: Sequence[x509.Certificate], key: ec
 
 
 def _replace(contents: dict[Path, bytes]) -> None:
-    """Replace files atomically, with their owner and mode. None is replaced before all new ones are written."""
+    """Replace each file atomically with new contents, and keep its owner and mode.
+
+    All new contents are written to temporary files before the first file is replaced.
+    """
     written: dict[str, str] = {}
     try:
         for path, data in contents.items():
@@ -346,7 +362,7 @@ def authority(session: Session, directory: str, days: int) -> None:
 @pass_session
 @offline
 def node(session: Session, directory: str, name: str, hosts: tuple[str, ...], days: int) -> None:
-    """Create a certificate for a node. DIR/NAME.pem and DIR/NAME-key.pem are for its HTTP port and its Raft port."""
+    """Create a certificate for a node. The node uses DIR/NAME.pem and DIR/NAME-key.pem on its HTTP port and its Raft port."""
     _told(session, sign_node(directory, name, hosts, days))
     where = _paths(Path(directory), AUTHORITY)[0]
     signer = read_certificates(str(where), str(where))[0]
@@ -361,7 +377,7 @@ def node(session: Session, directory: str, name: str, hosts: tuple[str, ...], da
 @pass_session
 @offline
 def client(session: Session, directory: str, name: str, days: int) -> None:
-    """Create a certificate for a client. DIR/NAME.pem and DIR/NAME-key.pem are for nodes that run with --client-cacert."""
+    """Create a certificate for a client. Nodes with --client-cacert require one. Writes DIR/NAME.pem and DIR/NAME-key.pem."""
     _told(session, sign_client(directory, name, days))
 
 
@@ -374,7 +390,8 @@ def client(session: Session, directory: str, name: str, days: int) -> None:
 def renew_certificate(session: Session, directory: str, name: str, days: int) -> None:
     """Renew the certificate of a node or a client. Replaces DIR/NAME.pem and DIR/NAME-key.pem.
 
-    The new certificate has the same names and a new key. DIR/ca-key.pem signs it, so this also moves it to a new authority.
+    The new certificate has the same names and a new key. It is signed with DIR/ca-key.pem, so this command also moves a
+    certificate to a new authority.
     """
     wanted_at = _now() + timedelta(days=days)
     made = renew(directory, name, days)

@@ -1,6 +1,7 @@
-"""The subcommand users: changes the users of the cluster, or those in the user file of `twist hraft --auth file:FILE`.
+"""The `hraft users` commands, which manage the users of the cluster, or those in a user file.
 
-Passwords come from a prompt, or from the first line of stdin or of a file.
+A user file is what a node reads with `twist hraft --auth file:FILE`. Passwords are read from a prompt, or from the first line of
+stdin or of a file.
 """
 
 from __future__ import annotations
@@ -47,7 +48,10 @@ _LEAST_CHARACTERS_COUNT = 8
 
 
 class _Command(click.Command):
-    """Takes the arguments [FILE] NAME. Does not repeat others: in other programs, the password follows the name."""
+    """A click command that takes the arguments [FILE] NAME, and does not echo extra arguments in its error message.
+
+    An extra argument may be a password, because other programs take the password after the user name.
+    """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Parse the arguments. Raises UsageError."""
@@ -60,7 +64,7 @@ class _Command(click.Command):
             raise click.UsageError(message, ctx) from error
 
     def make_parser(self, ctx: click.Context) -> Any:
-        """Return the parser of click, which would take a single argument as FILE."""
+        """Return click's parser, patched to treat a single argument as NAME. By default, click would assign it to FILE."""
         parser: Any = super().make_parser(ctx)
         parse = parser.parse_args
 
@@ -104,7 +108,10 @@ _read = click.option(
 
 
 def _checked_rules(name: str, role: Role, written: Iterable[str], read: Iterable[str]) -> tuple[Rule, ...] | None:
-    """Return the rules for these options, or None if the role applies to all keys. Raises BadUserFile."""
+    """Validate a user's name and options, and return the access rules for the prefixes of --write and --read.
+
+    Return None if there are no prefixes, which means that the role applies to all keys. Raises BadUserFile.
+    """
     try:
         check_name(name)
     except ValueError as error:
@@ -122,7 +129,7 @@ class _Group(click.Group):
     command_class = _Command
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Return a subcommand."""
+        """Return the named subcommand, and accept `password` as an alias of `passwd`."""
         return super().get_command(ctx, "passwd" if cmd_name == "password" else cmd_name)
 
 
@@ -133,7 +140,8 @@ class _Group(click.Group):
 def users() -> None:
     """Manage the users of the cluster.
 
-    With FILE, change the users in that file, for `twist hraft --auth file:FILE`. The first admin comes from there.
+    With FILE, the commands change the users in that file instead. A node reads it with `twist hraft --auth file:FILE`. The first
+    admin must be created in such a file.
     """
 
 
@@ -149,7 +157,11 @@ def users() -> None:
 @pass_session
 @offline
 def add(session: Session, file: str | None, name: str, role: Role, written: Any, read: Any, no_password: bool) -> None:
-    """Add user NAME. Reads the password from a prompt or stdin, or for FILE from --password-file. Creates FILE if necessary."""
+    """Add user NAME.
+
+    The password is read from a prompt or stdin. With FILE, it can also be read from --password-file. FILE is created if it does
+    not exist.
+    """
     rules = _checked_rules(name, role, written, read)
     if file is None:
         document = {"user": name, "role": role, "keys": _documents(rules)}
@@ -183,7 +195,8 @@ def add(session: Session, file: str | None, name: str, role: Role, written: Any,
 def change(session: Session, file: str | None, name: str, role: Role, written: Any, read: Any, all_keys: bool) -> None:
     """Change the role of user NAME. The password and the tokens remain.
 
-    --read and --write replace its keys. Without them, a user who is limited to some keys stays so, unless it becomes an admin.
+    --read and --write replace the key prefixes that the user may access. Without these options, a user who is limited to some
+    prefixes keeps that limit, unless the new role is admin.
     """
     rules = _checked_rules(name, role, written, read)
     if all_keys and rules is not None:
@@ -210,7 +223,7 @@ def change(session: Session, file: str | None, name: str, role: Role, written: A
 def remove(session: Session, file: str | None, name: str) -> None:
     """Remove user NAME. The user's leases and sessions expire.
 
-    A user can be both in the cluster and in the file of a node. It can log in until it is removed from both.
+    A user can exist both in the cluster and in the user file of a node. Such a user can log in until it is removed from both.
     """
     if file is None:
         _change_cluster(session, name, "removed", "DELETE", _path(name))
@@ -228,7 +241,10 @@ def remove(session: Session, file: str | None, name: str) -> None:
 @pass_session
 @offline
 def passwd(session: Session, file: str | None, name: str) -> None:
-    """Change the password of user NAME. Reads it from a prompt or stdin, or for FILE from --password-file. Tokens stay valid."""
+    """Change the password of user NAME. Tokens stay valid.
+
+    The password is read from a prompt or stdin. With FILE, it can also be read from --password-file.
+    """
     if file is None:
         _change_cluster(session, name, "changed the password of", "PATCH", _path(name), {}, has_password=True)
         return
@@ -252,7 +268,7 @@ def token(
 ) -> None:
     """Create a token for user NAME and print it. Only its hash is stored, so it cannot be shown again.
 
-    With an option, list or revoke tokens instead. The id of a token is the first 12 hexadecimal digits of its SHA-256.
+    With an option, list or revoke tokens instead. The id of a token is the first 12 hexadecimal digits of its SHA-256 hash.
     """
     if sum((is_listing, revoke_id is not None, revoke_file is not None, revoke)) > 1:
         raise BadUserFile("pass only one of --list, --revoke-id, --revoke-file and --revoke")
@@ -273,7 +289,9 @@ def token(
 
 def _id_of_token_in(path: str) -> str:
     secret = read_secret(path, "--revoke-file").strip()
-    if ":" in secret:  # Its id would be a fast hash of the password, in the access log of a node.
+    # A colon means that the file holds USER:PASSWORD, not a token. Reject it, because the token id would be a fast hash of the
+    # password, and would appear in a node's access log.
+    if ":" in secret:
         raise BadUserFile(f"--revoke-file {path} has a password, and no token; change it with `hraft users passwd`")
     return id_of_token(hash_token(secret))
 
@@ -308,7 +326,8 @@ def _list_tokens(session: Session, file: str | None, name: str) -> None:
 
 
 def _revoke_token(session: Session, file: str | None, name: str, revoked_id: str) -> None:
-    # A token in place of its id must not reach the access log of a node.
+    # Validate the id before sending it. If the user has passed the token itself by mistake, the token must not end up in a node's
+    # access log.
     if not re.fullmatch(f"[0-9a-f]{{{TOKEN_ID_DIGITS_COUNT}}}", revoked_id):
         raise BadUserFile(f"--revoke-id must be {TOKEN_ID_DIGITS_COUNT} hexadecimal digits, as --list prints them")
     done = f"revoked the token {revoked_id} of"
@@ -348,7 +367,7 @@ def list_users(session: Session, file: str | None) -> None:
 def import_users(session: Session, file: str) -> None:
     """Add the users in FILE to the cluster.
 
-    They keep their passwords and tokens. Exit code 1 if the cluster has other users with one of the names.
+    They keep their passwords and tokens. The exit code is 1 if the cluster already has a different user with one of the names.
     """
     found = read_users(file)
 
@@ -380,7 +399,10 @@ def _path(name: str) -> str:
 
 
 async def _send(session: Session, method: str, path: str, document: object = None) -> dict[str, Any]:
-    """Send a request once, unless it was certainly not carried out, and return the response."""
+    """Send a request to the user API, and return the decoded response.
+
+    A write is retried only if it has certainly not been executed.
+    """
     body = None if document is None else msgspec.json.encode(document)
     request = Request(method, path, body=body, is_write=method != "GET", is_repeatable=method == "GET")
     response = await session.caller.call(request)
@@ -396,7 +418,7 @@ async def _send(session: Session, method: str, path: str, document: object = Non
 
 
 def _cluster_user(session: Session, name: str) -> dict[str, Any]:
-    """Return the document of a user of the cluster; an empty one if there is none."""
+    """Return the /v1/users entry of a user who is stored in the cluster (not in a user file), or {} if there is none."""
     listed = session.run(lambda _: _send(session, "GET", "/v1/users"))["users"]
     return next((user for user in listed if user["user"] == name and not user["is_in_file"]), {})
 
@@ -410,12 +432,16 @@ def _change_cluster(
     document: dict[str, Any] | None = None,
     has_password: bool = False,
 ) -> None:
-    """Change a user of the cluster, and print what was done. With `has_password`, read the new password."""
+    """Send a request that changes the cluster user `name`, and print `done` followed by the name.
+
+    With `has_password`, read a new password and add it to the request.
+    """
 
     async def body(_: Client) -> dict[str, Any]:
         if not has_password:
             return await _send(session, method, path, document)
-        # An admin changes passwords at the path of the user, and everybody else only the own one.
+        # Users change their own password through /v1/user/password, because only an admin may change a password through
+        # /v1/users/NAME.
         is_own = method == "PATCH" and (await _send(session, "GET", "/v1/user"))["user"] == name
         password = _password_field(_new_password(name, None))
         if is_own:
@@ -442,7 +468,7 @@ def _password_field(password: bytes) -> dict[str, str]:
 
 
 def _documents(rules: Iterable[Rule] | None) -> list[dict[str, str]] | None:
-    """Return the keys of a user for a request."""
+    """Return a user's access rules as the `keys` field of a request. None means access to all keys."""
     return None if rules is None else [{"access": rule.access, **field("prefix", rule.prefix)} for rule in rules]
 
 
@@ -450,7 +476,7 @@ def _documents(rules: Iterable[Rule] | None) -> list[dict[str, str]] | None:
 
 
 def _change(file: str, name: str, change: Callable[[User], User | None]) -> None:
-    """Replace a user with the result of `change`; None removes the user."""
+    """Replace the user `name` in a user file with the result of `change(user)`. If the result is None, remove the user."""
 
     def edited(found: dict[str, User]) -> None:
         if name not in found:
@@ -473,7 +499,7 @@ def _find(file: str, name: str) -> User:
 
 
 def _new_password(name: str, password_file: str | None) -> bytes:
-    """Read a new password from a file, or without one, from a prompt or from stdin. Raises BadUserFile."""
+    """Read a new password from `password_file`, or from a prompt or stdin if that is None. Raises BadUserFile."""
     if password_file is None and sys.stdin.isatty():
         prompted = click.prompt(f"Password for {name}", hide_input=True, confirmation_prompt=True, err=True)
         password = visible(str(prompted), "the password")
@@ -481,7 +507,7 @@ def _new_password(name: str, password_file: str | None) -> bytes:
         password = read_secret(password_file or "-", "--password-file")
     if len(password) < _LEAST_CHARACTERS_COUNT:
         raise BadUserFile(f"the password must have at least {_LEAST_CHARACTERS_COUNT} characters, not {len(password)}")
-    # Programs that read the same file can log in.
+    # Unprintable characters cause only a warning, because programs that read the password from the same file can still log in.
     if not password.isprintable():
         complain("hraft: warning: the password has characters that cannot be typed, or is not UTF-8 text")
     if is_in_quotes(password):
@@ -498,7 +524,7 @@ def _document(user: User) -> dict[str, Any]:
 
 
 def _listed(found: dict[str, Any]) -> dict[str, Any]:
-    """Return the document of a user in the response of a node."""
+    """Convert an entry of a /v1/users response to the fields that `hraft users list` prints."""
     rules = None if found["keys"] is None else tuple(Rule(_prefix_of(each), each["access"]) for each in found["keys"])
     document = _document(User(found["user"], found["role"], rules=rules))
     numbers = {"password": found["has_password"], "tokens": found["tokens_count"]}

@@ -1,1 +1,1 @@
-"""The subcommand doctor: finds problems of a running cluster or a data directory, and suggests solutions."""
+"""`hraft doctor`: finds problems in a running cluster or a data directory, and suggests solutions."""

@@ -1,4 +1,4 @@
-"""The checks of a cluster as a whole: its leader, quorum, members, alarms, users and versions."""
+"""The checks that `hraft doctor` runs for the whole cluster: leader, quorum, members, alarms, users and versions."""
 
 from __future__ import annotations
 
@@ -17,17 +17,18 @@ from hraft.net.addresses import Address, is_loopback, parse_address
 from hraft.net.certificates import AUTHORITY_WORDS
 from hraft.net.tls import renewal_advice
 
-#: A follower that has not heard from its leader for this time serves old data.
+#: Warn about stale data if a follower has had no contact with its leader for this long.
 AGE_MS: Final = 5_000
 _ADVICE_FOR_FULL_DISK: Final = "its disk is full, so it may be unable to store new entries: docs/errors.md#disk_full"
 
 
 def findings_of_cluster(looks: Sequence[Look]) -> list[Finding]:
-    """Return the results of all checks, causes before consequences."""
-    # In a split brain, this replaces the advice to start, stop or replace a node.
+    """Run all cluster checks and return their findings. Causes are listed before their consequences."""
+    # `caution` is empty unless there are signs of a split brain. If it is set, it replaces all advice to start, stop or replace a
+    # node.
     caution = advice_in_split_brain(looks)
     findings = list(_reached(to_check(looks), caution))
-    # Nodes of other clusters do not count, even if they have the name of a member.
+    # Check only the nodes of the main cluster. A node of another cluster is ignored, even if it has the same name as a member.
     there = of_main_cluster(looks)
     if there:
         view = _best_view(there)
@@ -39,13 +40,16 @@ def findings_of_cluster(looks: Sequence[Look]) -> list[Finding]:
 
 
 def _with_advice(findings: Iterator[Finding], advice: str) -> Iterator[Finding]:
-    """Replace the advice of these findings, unless the new advice is empty."""
+    """Yield the findings with their advice replaced by `advice`. If `advice` is empty, yield them unchanged."""
     for finding in findings:
         yield replace(finding, advice=advice) if advice and finding.advice else finding
 
 
 def _best_view(there: Sequence[Look]) -> ClusterView:
-    """Prefer the view of the leader, because only the leader has the progress of all members."""
+    """Return the leader's view of the cluster if it is available, or else that of another node.
+
+    The leader is preferred because only the leader tracks the progress of all members.
+    """
     views = [look.view for look in sorted(there, key=lambda look: look.status["role"] != "leader") if look.view is not None]
     return views[0]
 
@@ -69,7 +73,7 @@ def _reached(looks: Sequence[Look], caution: str) -> Iterator[Finding]:
 
 
 def _advice_for(error: str, caution: str) -> str:
-    """Return what to do about a failed connection."""
+    """Return the advice for a connection that has failed with the message `error`."""
     if "connections is reached" in error:
         return ADVICE_FOR_CONNECTIONS
     if "our certificate has expired" in error:
@@ -107,9 +111,13 @@ def _leader(there: Sequence[Look]) -> Iterator[Finding]:
 
 
 def _apart(there: Sequence[Look]) -> set[str]:
-    """Return the members that run, but take no part in Raft: they have lost entries, or the leader contradicts theirs."""
+    """Return the names of the members that are running but have stopped taking part in Raft.
+
+    Such a member has lost log entries, or has entries that the leader's log contradicts.
+    """
     alarms = [alarm for look in there for alarm in look.status.get("alarms") or ()]
-    # The alarm of a comparison has hashes, and its members go on.
+    # A `state_differs` alarm with `hashes` comes from comparing the members' state hashes. The members that it names keep taking
+    # part in Raft, so they are not included.
     told = [
         each for each in alarms if each["kind"] == "data_lost" or (each["kind"] == "state_differs" and not each.get("hashes"))
     ]
@@ -122,7 +130,7 @@ def _with_full_disks(there: Sequence[Look]) -> set[str]:
 
 
 def _progress(there: Sequence[Look]) -> Iterator[Finding]:
-    apart = _apart(there)  # Their alarms have better advice.
+    apart = _apart(there)  # These members are skipped here, because their alarms give better advice.
     full = _with_full_disks(there)
     there = [look for look in there if look.name not in apart]
     furthest_index = max((look.status["commit_index"] for look in there), default=0)
@@ -162,7 +170,8 @@ def _quorum(there: Sequence[Look], view: ClusterView) -> Iterator[Finding]:
         seen = "the cluster has a quorum, but the nodes that respond do not report which voters are online"
         yield Finding(Level.WARNING, "quorum", "all", seen=seen, advice="run this command where it can reach the leader")
     elif spare_count < 0:
-        # The nodes that respond may be a minority that is cut off, like this command.
+        # The advice is cautious, because the other voters may still have a quorum: this command and the responding nodes may be
+        # on the minority side of a network partition.
         advice = (
             "check the other voters on their own machines, since they may have a quorum without this node, and start them: "
             "docs/errors.md#hraftnoleader; only if a majority is lost forever, use `hraft recover`: docs/recovery.md#quorum-lost"
@@ -204,7 +213,7 @@ def _members(view: ClusterView) -> Iterator[Finding]:
 
 def _alarms(there: Sequence[Look], caution: str) -> Iterator[Finding]:
     alarms = [alarm for look in there for alarm in look.status.get("alarms") or ()]
-    # Each member raises `split_brain` for itself, but it is one problem.
+    # Each member raises its own `split_brain` alarm. Merge these alarms, so that the problem is reported once.
     in_split_brain = sorted({name for alarm in alarms if alarm["kind"] == "split_brain" for name in alarm["members"]})
     told: dict[tuple[str, str], Any] = {}
     for alarm in alarms:
@@ -218,7 +227,11 @@ def _alarms(there: Sequence[Look], caution: str) -> Iterator[Finding]:
 
 
 def _users(there: Sequence[Look]) -> Iterator[Finding]:
-    """Compare the users, or without an admin's login the user files. The alarm `users_missing` reports members without one."""
+    """Warn if the nodes do not all have the same users.
+
+    With admin credentials, the users are compared one by one. Without them, only the hashes of the nodes' user files are
+    compared. Members without a user file are not reported here, because the `users_missing` alarm covers them.
+    """
     logins = {look.name: look.logins for look in there if look.logins is not None}
     if len(logins) == sum(bool(look.status.get("users_hash")) for look in there):
         different = []
@@ -242,11 +255,15 @@ def _users(there: Sequence[Look]) -> Iterator[Finding]:
         )
 
 
+#: Stands for a user that does not exist on a node.
 _NO_LOGIN: Final = Login("", False, 0)
 
 
 def _difference(by_node: dict[str, Login]) -> str:
-    """Return where a user differs from most nodes; empty if it is the same on all."""
+    """Describe on which nodes a user differs from the majority of nodes, or return "" if it is the same everywhere.
+
+    `by_node` maps each node name to the user as that node lists it.
+    """
     groups: dict[str, list[str]] = {}
     for node, login in sorted(by_node.items()):
         groups.setdefault(login.hash, []).append(node)

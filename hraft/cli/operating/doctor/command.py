@@ -44,13 +44,13 @@ _WORDS = {Level.OK: "ok", Level.WARNING: "warning", Level.PROBLEM: "PROBLEM"}
 def doctor(session: Session, directories: tuple[str, ...], quiet: bool, ignored: tuple[str, ...], saved: str | None) -> None:
     """Check all members of a running cluster, or data directories, and print a solution for each problem.
 
-    Changes nothing. Exit code 0: no problems; 1: warnings; 2: problems, or an invalid command line.
+    The command changes nothing. The exit code is 0 if all is well, 1 for warnings, and 2 for problems or an invalid command line.
 
-    The address of one member is enough. Through a load balancer or a port forward, the quorum is taken from the leader. A member
-    that only this command cannot reach is skipped with a note.
+    The address of one member is enough. If the command connects through a load balancer or a port forward, it checks the quorum
+    with the leader's information. A member that is online, but that this command cannot reach, is skipped with a note.
 
-    If the nodes see another cluster (split brain), the command prints a line for each cluster, and the commands that keep one of
-    them. It sends credentials to the other cluster only if both come from the same data.
+    If the nodes have detected another cluster (split brain), the command prints a line for each cluster, and the steps for
+    keeping one of them. It sends credentials to the other cluster only if both clusters come from the same data.
 
     With `--dir`, the command checks the permissions, the file system and the free space of a data directory. If no node uses the
     directory, it also verifies all files.
@@ -80,7 +80,7 @@ async def _of_cluster(client: Client, session: Session, is_saved: bool) -> tuple
     findings = [
         *findings_of_cluster(looks),
         *findings_of_machines(checked, session.credentials is not None, time.time),
-        # It comes last, so that it stays on the screen.
+        # The split brain finding is printed last, so that it does not scroll off the screen.
         *findings_of_split_brain(looks),
     ]
     return findings, await report_of(client, checked) if is_saved else {}
@@ -101,7 +101,7 @@ def _say(session: Session, finding: Finding) -> None:
     for line in finding.more_seen:
         session.printing.line(f"{'':8} {shown(line.encode())}")
     for line in filter(None, (finding.advice, *finding.more_advice)):
-        # An indented line is a step of the advice above it.
+        # An indented line is a numbered step of the advice above it, so it gets no arrow of its own.
         arrow = "" if line.startswith(" ") else "->"
         session.printing.line(f"{'':8} {arrow:2} {shown(line.encode())}")
 

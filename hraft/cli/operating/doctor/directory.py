@@ -1,4 +1,7 @@
-"""The checks of a data directory."""
+"""The checks of `hraft doctor --dir`, which inspect a data directory.
+
+While a node uses the directory, the contents of its files are not checked, because they keep changing.
+"""
 
 from __future__ import annotations
 
@@ -17,12 +20,8 @@ from hraft.errors import DirectoryUnusable, HraftError, in_words
 from hraft.limits import DISK_RESERVE_BYTES, SNAPSHOT_ENTRIES_COUNT
 from hraft.operating_system.files import HAS_MODES, disk_space, user_id
 
-#
-# While a node uses the directory, the contents of its files are not checked, because they change.
-
-
 _DAY_SECONDS: Final = 24 * 3600
-#: Types of file systems -> why they are unsuitable for a log.
+#: The following dicts map file system types to the reason why they are unsuitable for the Raft log.
 _FORGETFUL: Final = dict.fromkeys(("tmpfs", "ramfs", "devtmpfs"), "it is stored in memory and lost when the machine stops")
 _REMOTE: Final = dict.fromkeys(
     ("nfs", "nfs4", "cifs", "smb3", "fuse.sshfs", "9p", "ceph", "fuse.glusterfs"),
@@ -33,7 +32,10 @@ _UNFIT: Final = {**_FORGETFUL, **_REMOTE, **_LAYERED}
 
 
 def findings_of_directory(directory: str, wall: Callable[[], float], mounts: str = "/proc/self/mounts") -> list[Finding]:
-    """Return the results of all checks. `wall` returns the wall clock time; `mounts` is the system's table of file systems."""
+    """Run all checks on a data directory, and return their findings.
+
+    `wall` returns the wall clock time. `mounts` is the path of the system's mount table.
+    """
     path = os.path.abspath(os.path.expanduser(directory))
     if not os.path.isdir(path):
         return [Finding(Level.PROBLEM, "directory", path, seen="not a directory", advice="pass the data directory of a node")]
@@ -70,10 +72,10 @@ def _rights(path: str) -> Iterator[Finding]:
 
 
 def _file_of_another_user(path: str, node_user_id: int) -> str | None:
-    """Return a file or folder of the node that only another user can write to, or None."""
+    """Return the path of a data file or subdirectory that the node cannot write to because another user owns it, or None."""
     for pattern in ("*.json", "log", "log/*.json*", "snapshots", "snapshots/*.jsonl"):
         for file in glob(f"{escape(path)}/{pattern}"):
-            with suppress(FileNotFoundError):  # A running node deletes files.
+            with suppress(FileNotFoundError):  # A running node may have deleted the file meanwhile.
                 found = os.stat(file)
                 if found.st_uid != node_user_id and not found.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
                     return file
@@ -81,9 +83,10 @@ def _file_of_another_user(path: str, node_user_id: int) -> str | None:
 
 
 def _rights_of_volume(path: str, mode: int) -> Finding:
-    """Check a directory that the node uses but does not own, such as a volume with the fsGroup of Kubernetes.
+    """Check the permissions of a directory that the node uses but does not own, such as a Kubernetes volume with fsGroup.
 
-    The node may not change its mode, and mode 700 would lock the node out. So the files in it must protect the data.
+    The node cannot change the mode of such a directory, and mode 700 would lock the node out. So the permissions of the files in
+    the directory must protect the data.
     """
     if mode & stat.S_IWOTH:
         seen = f"all users can replace the files in it (mode {mode:04o})"
@@ -91,7 +94,7 @@ def _rights_of_volume(path: str, mode: int) -> Finding:
         return Finding(Level.WARNING, "rights", path, seen=seen, advice=advice)
     readable = []
     for entry in os.scandir(path):
-        with suppress(FileNotFoundError):  # A running node deletes files.
+        with suppress(FileNotFoundError):  # A running node may have deleted the file meanwhile.
             if entry.stat().st_mode & stat.S_IRWXO:
                 readable.append(entry.path)
     if readable and mode & stat.S_IXOTH:
@@ -110,7 +113,7 @@ def _file_system(path: str, mounts: str) -> Iterator[Finding]:
 
 
 def _kind_of_file_system(path: str, mounts: str) -> str:
-    """Return the type of the file system; empty if the system has no such table."""
+    """Return the type of the file system that contains `path`, or "" if the mount table `mounts` cannot be read."""
     real = os.path.realpath(path)
     best, kind = "", ""
     try:
@@ -120,7 +123,8 @@ def _kind_of_file_system(path: str, mounts: str) -> str:
                 if len(fields) < 3:
                     continue
                 point = fields[1].replace("\\040", " ").rstrip("/")
-                # A later mount hides an earlier one at the same path.
+                # The longest mount point wins. Of two mounts at the same path, the last one wins (`>=`), because it hides the
+                # first.
                 if (real == point or real.startswith(f"{point}/")) and len(point) >= len(best):
                     best, kind = point, fields[2]
     except OSError:

@@ -1,4 +1,4 @@
-"""`Finding`: the result of one check."""
+"""`Finding`: the result of one check of `hraft doctor`."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ ADVICE_FOR_CONNECTIONS = "give the node more open files or memory, or add replic
 
 
 class Level(IntEnum):
-    """The severity of a finding. The highest one is the exit code of the command."""
+    """The severity of a finding. The highest level among all findings is the exit code of `hraft doctor`."""
 
     OK = 0
-    #: It works, but will fail in a situation that is likely.
+    #: The checked part works now, but will fail in a likely situation.
     WARNING = 1
     #: Something does not work, or data may be lost soon.
     PROBLEM = 2
@@ -21,18 +21,21 @@ class Level(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """The result of one check. `subject` is the node or the place; `advice` is empty if there is nothing to do.
-
-    `more_seen` and `more_advice` are further lines of `seen` and `advice`.
-    """
+    """The result of one check."""
 
     level: Level
+    #: The name of the check, such as "disk".
     check: str
+    #: What was checked: a node, a directory, or "all" for the whole cluster.
     subject: str
     _: KW_ONLY
+    #: A description of what the check has observed.
     seen: str
+    #: What the operator should do. Empty if there is nothing to do.
     advice: str = ""
+    #: Further lines of `seen`.
     more_seen: tuple[str, ...] = ()
+    #: Further lines of `advice`.
     more_advice: tuple[str, ...] = ()
 
 

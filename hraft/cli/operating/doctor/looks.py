@@ -1,4 +1,4 @@
-"""Asks each node for its status, its metrics and its users, and finds the nodes of other clusters."""
+"""Collects the data for `hraft doctor`: requests each node's status, metrics and users, and finds nodes of other clusters."""
 
 from __future__ import annotations
 
@@ -23,13 +23,14 @@ from hraft.client.wire.messages import Response
 from hraft.errors import BadAddress
 from hraft.net.addresses import url_of
 
-#: A metric without labels, or about certificates. The others are not needed here.
+#: Matches a Prometheus sample that has no labels, or that belongs to a certificate metric. The checks need no other samples.
 _METRIC = re.compile(r"^(\w+|hraft_certificate_\w+\{.*\}) (-?[0-9]+(?:\.[0-9]+)?(?:e[+-][0-9]+)?)$", re.MULTILINE)
-#: The name of the node that has sent the metrics.
+#: Extracts the node name from a /metrics response.
 _SENDER = re.compile(r'^hraft_build_info\{.*\bnode="([^"\\]*)"', re.MULTILINE)
-#: How often addresses are followed: to the members, to the other cluster that they see, to its members, and once more.
+#: The most rounds of following the addresses in responses to further nodes. The rounds reach (1) the members, (2) another cluster
+#: that the members have detected, (3) that cluster's members, and (4) any addresses that those report.
 _ROUNDS_COUNT: Final = 4
-#: The most addresses of other clusters that are taken from one node.
+#: At most this many addresses of other clusters are taken from the response of one node.
 _OTHER_ADDRESSES_COUNT: Final = 32
 
 
@@ -43,28 +44,33 @@ class Login(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """The state of one node. `status` is the response of /v1/status; if there is none, it is empty and `error` has the reason.
-
-    `clock_ahead_seconds` is the difference between its wall clock and the local one, or None if unknown. `view` is the cluster as
-    this node reports it. `logins` has the users who can log in there. It is None if authentication is off, or if only an
-    admin may see them. `is_online`: the leader has contact with a member that this command cannot reach. `is_shared`: several
-    nodes respond at `url`. `is_endpoint`: `url` is from the command line. `is_anonymous`: the node must not get credentials.
-    A node that refuses to return its status may still have a `claim`.
-    """
+    """What `hraft doctor` has collected from one node, or the error of the attempt."""
 
     name: str
     url: str
+    #: The reason why there is no `status`; empty if the node has returned its status.
     error: str = ""
+    #: Whether the node has rejected the request because of missing or insufficient credentials.
     is_refusal: bool = False
+    #: The response of /v1/status; empty if the request has failed.
     status: dict[str, Any] = field(default_factory=dict)
+    #: The cluster as this node reports it.
     view: ClusterView | None = None
     metrics: dict[str, float] = field(default_factory=dict)
+    #: How far the node's wall clock is ahead of the local clock; None if unknown.
     clock_ahead_seconds: float | None = None
+    #: The users who can log in at this node. None if authentication is off, or if the command lacks the admin credentials that
+    #: are needed to list them.
     logins: dict[str, Login] | None = None
+    #: True for a member that this command cannot reach, but that the leader has contact with.
     is_online: bool = False
+    #: Whether several nodes respond at `url`, as behind a load balancer.
     is_shared: bool = False
+    #: The node's response at /v1/discovery. It may be present even if the node refuses to return its status.
     claim: Claim | None = None
+    #: Whether `url` was passed on the command line.
     is_endpoint: bool = True
+    #: Whether the command must not send credentials to this node.
     is_anonymous: bool = False
 
     @property
@@ -77,14 +83,14 @@ class Look:
     @property
     def has_leader(self) -> bool | None:
         """Whether the node has a leader; None if that is unknown."""
-        # The claim comes first, because the status may still name a leader that has just stopped.
+        # Prefer the /v1/discovery response (`claim`), because `status` may still name a leader that has just stopped.
         if self.claim is not None and self.claim.has_leader is not None:
             return self.claim.has_leader
         return bool(self.status["leader"]["id"]) if self.status else None
 
     @property
     def sole_voter_life(self) -> str:
-        """The id of the node's process if the node is the only voter of its cluster; otherwise empty."""
+        """The unique id of the node's running process if the node is the only voter of its cluster; otherwise empty."""
         if self.claim is not None and self.claim.is_voter and self.claim.voters_count == 1:
             return self.claim.life
         return ""
@@ -97,9 +103,10 @@ class Look:
 
 
 async def look_at_all(client: Client, caller: Caller, endpoints: str, wall: Callable[[], float]) -> list[Look]:
-    """Request the state of the given endpoints, separated by commas, of all other members, and of the clusters that they see.
+    """Request the state of the endpoints, of all other members, and of any other clusters that these nodes have detected.
 
-    `wall` returns the wall clock time. Errors of a node are part of the result. Raises BadAddress for an invalid endpoint.
+    `endpoints` is a comma-separated list, and `wall` returns the wall clock time. If a request to a node fails, the error is
+    stored in that node's `Look`. Raises BadAddress for an invalid endpoint.
     """
     named = list(dict.fromkeys(parse_endpoint(text.strip()) for text in endpoints.split(",") if text.strip()))
     asked = await _together([_look(client, caller, url, url, wall) for url in named])
@@ -127,14 +134,15 @@ async def look_at_all(client: Client, caller: Caller, endpoints: str, wall: Call
 
 
 def by_cluster(looks: Sequence[Look]) -> list[list[Look]]:
-    """Return the nodes of each cluster. Removed nodes are left out, because their state is outdated."""
+    """Group the nodes by cluster. Nodes that were removed from their cluster are left out, because their state is outdated."""
     clusters: dict[str, list[Look]] = {}
     for look in looks:
         if look.cluster is not None and look.removed_index is None:
             clusters.setdefault(look.cluster, []).append(look)
     groups = []
     for nodes in clusters.values():
-        # Copies of the directory of a sole voter have the same cluster id, but each of them is a cluster.
+        # If the data directory of a one-node cluster is copied, the nodes that run on the copies have the same cluster id. But
+        # each is a separate cluster, so each gets its own group.
         copies = [look for look in nodes if look.sole_voter_life][1:]
         groups.append([look for look in nodes if look not in copies])
         groups += [[look] for look in copies]
@@ -142,9 +150,10 @@ def by_cluster(looks: Sequence[Look]) -> list[list[Look]]:
 
 
 def of_main_cluster(looks: Sequence[Look]) -> list[Look]:
-    """Return the nodes with a status of the cluster that is checked in detail; empty if no such node has responded.
+    """Choose the main cluster, which is checked in detail, and return those of its nodes that have returned a status.
 
-    A cluster with a leader is preferred, then a cluster at the endpoints, and then the cluster with the most members.
+    A cluster with a leader is preferred, then a cluster that responds at an endpoint from the command line, and then the cluster
+    with the most members. The result is empty if no node that may receive credentials has returned a status.
     """
 
     def priority(nodes: list[Look]) -> tuple[bool, bool, int]:
@@ -156,7 +165,10 @@ def of_main_cluster(looks: Sequence[Look]) -> list[Look]:
 
 
 def to_check(looks: Sequence[Look]) -> list[Look]:
-    """Return the endpoints and the members of the main cluster. The other nodes serve only to compare the clusters."""
+    """Return the nodes to check in detail: the endpoints from the command line, and the members of the main cluster.
+
+    The remaining nodes belong to other clusters, and are used only by the split brain check.
+    """
     main = of_main_cluster(looks)
     if not main:
         return list(looks)
@@ -170,12 +182,13 @@ def to_check(looks: Sequence[Look]) -> list[Look]:
 
 
 def other_urls(looks: Sequence[Look]) -> list[str]:
-    """Return the URLs at which these nodes see other clusters. An invalid address is returned as it is."""
+    """Return the URLs at which these nodes have detected other clusters. An invalid address is returned unchanged."""
     urls = []
     for look in looks:
         if look.claim is None or look.is_anonymous or look.removed_index is not None:
             continue
-        # The node has reached the address with its own scheme. That of `look.url` may belong to a proxy.
+        # For an address without a scheme, use the scheme of the node's own HTTP address, because the node has connected with that
+        # scheme. The scheme of `look.url` may be that of a proxy.
         own_url = url_of(look.status.get("http_address") or look.url)
         scheme = own_url.partition("://")[0]
         for address in look.claim.other_addresses[:_OTHER_ADDRESSES_COUNT]:
@@ -195,9 +208,12 @@ def _has_other_cluster(looks: Sequence[Look]) -> bool:
 
 
 def _further_urls(looks: Sequence[Look]) -> dict[str, str]:
-    """Return the URLs of the members that have not responded yet, and of other clusters, each with a name for messages."""
+    """Return the URLs to request next: those of members that have not responded yet, and those of other clusters.
+
+    The result maps each URL to a name for use in messages.
+    """
     names = {url: url for url in other_urls(looks)}
-    # The main cluster comes last, so that its names count for the addresses that two clusters list.
+    # Process the main cluster last. If two clusters list the same address, the main cluster's name for it then wins.
     main = of_main_cluster(looks)
     for nodes in sorted(by_cluster(looks), key=lambda nodes: main[0] in nodes):
         known = {look.name for look in nodes}
@@ -208,7 +224,7 @@ def _further_urls(looks: Sequence[Look]) -> dict[str, str]:
 
 
 def _without_duplicates(looks: Sequence[Look]) -> list[Look]:
-    """Return the first look at each node. Two URLs may lead to the same node."""
+    """Return only the first `Look` for each node. There can be several, because two URLs may lead to the same node."""
     unique: dict[tuple[str | None, str, str], Look] = {}
     for look in looks:
         process = look.url if look.cluster is None else look.sole_voter_life
@@ -217,7 +233,10 @@ def _without_duplicates(looks: Sequence[Look]) -> list[Look]:
 
 
 async def _behind(caller: Caller, asked: Sequence[Look]) -> list[Look]:
-    """Replace each look through a load balancer, whose parts are from different nodes, with one for each node behind it."""
+    """Replace each `Look` that was collected through a load balancer with one `Look` for each node behind the balancer.
+
+    The original is unusable, because its status, view and metrics may come from different nodes.
+    """
     looks = []
     for look in asked:
         if look.view is None or not indirect([look.url], look.view):
@@ -248,7 +267,10 @@ async def _behind(caller: Caller, asked: Sequence[Look]) -> list[Look]:
 
 
 async def _with_online(client: Client, caller: Caller, looks: Sequence[Look], main: Sequence[Look]) -> list[Look]:
-    """Ask the main cluster about the members that have not responded, and mark those that its leader has contact with."""
+    """Return `looks` with `is_online` set for each member that has not responded, but that the leader has contact with.
+
+    `main` has the nodes of the main cluster. The first of them is asked for the leader's last contact with each member.
+    """
     source = main[0]
     assert source.view is not None
     reached = {look.name for look in main}
@@ -257,7 +279,7 @@ async def _with_online(client: Client, caller: Caller, looks: Sequence[Look], ma
         return list(looks)
     view = await with_contacts(client, caller, source.url, source.view, unreached)
     online = {member.node_id for member in view.members if member.node_id in unreached and is_online(member)}
-    # The name of an endpoint that has failed is its URL, so it stays a problem.
+    # An endpoint that has failed is named by its URL, so it never matches a name in `online`, and is still reported as a problem.
     return [replace(look, view=view) if look in main else replace(look, is_online=look.name in online) for look in looks]
 
 
@@ -279,7 +301,8 @@ async def _look(client: Client, caller: Caller, name: str, url: str, wall: Calla
         return _failed(name, url, error)
     look = Look(name, url, status=status, view=view, metrics=metrics, clock_ahead_seconds=ahead_seconds, logins=logins)
     claim = await claim_at(caller, url)
-    # Behind a load balancer, the claim may be that of another node.
+    # Keep the /v1/discovery response only if it is from the same node as the status. Behind a load balancer, it may be from
+    # another node.
     if claim is not None and (claim.cluster, claim.node_id) == (look.cluster, name):
         return replace(look, claim=claim)
     return look
@@ -288,9 +311,10 @@ async def _look(client: Client, caller: Caller, name: str, url: str, wall: Calla
 async def _look_with_care(
     client: Client, caller: Caller, name: str, url: str, wall: Callable[[], float], endpoints: Sequence[Look]
 ) -> Look:
-    """Request the state at an address that may belong to another cluster.
+    """Request the state of a node that may belong to another cluster, without leaking credentials to it.
 
-    The node gets credentials only if its cluster is related to that of an endpoint, and only with TLS if an endpoint has TLS.
+    The node receives credentials only if its cluster comes from the same data as the cluster of one of the `endpoints`. If any
+    endpoint uses TLS, credentials are not sent to a URL without TLS.
     """
     try:
         claim = await claim_without_login(caller, parse_endpoint(url))
@@ -324,7 +348,7 @@ async def _logins(client: Client, url: str) -> dict[str, Login] | None:
         answer = await client.ask("GET", "/v1/users", endpoint=url)
     except ClientError:
         return None
-    # Those in the file come last, and replace others of the same name.
+    # The response lists the users from the node's user file last. So in this dict they override cluster users of the same name.
     users = read_object(answer.body)["users"]
     return {user["user"]: Login(user["hash"], user["is_in_file"], user["tokens_count"]) for user in users}
 
@@ -344,7 +368,10 @@ def _numbers(metrics: Response) -> dict[str, float]:
 
 
 def _ahead(date: str, middle: float) -> float | None:
-    """Return how far the time in a Date header is ahead. The header is rounded down to seconds, so add half a second."""
+    """Return by how many seconds the time in a Date header is ahead of the local time `middle`; None if the header is invalid.
+
+    The header is rounded down to whole seconds, so half a second is added to it.
+    """
     try:
         return parsedate_to_datetime(date).timestamp() + 0.5 - middle
     except (TypeError, ValueError):

@@ -1,4 +1,4 @@
-"""The checks of each node's machine: its disk, limits, clock and certificates."""
+"""The checks that `hraft doctor` runs for each node: disk, limits, clock, certificates, TLS and authentication."""
 
 from __future__ import annotations
 
@@ -17,25 +17,32 @@ from hraft.limits import DISK_RESERVE_BYTES, FILES_COUNT, HTTP_CONNECTIONS_LEAST
 from hraft.net.addresses import is_loopback, parse_address
 from hraft.net.tls import CERTIFICATE_WARNING_SECONDS, renewal_advice
 
-#: About ten times the space that the log needs between two snapshots, so that there is time to react.
+#: Less free disk space than this is reported as a warning. It is about ten times the space that the log needs between two
+#: snapshots, so the operator has time to react.
 LOW_DISK_BYTES: Final = 10 * DISK_RESERVE_BYTES
+#: A node's clock may differ from the local clock by this much without a warning.
 CLOCK_SECONDS: Final = 3.0
+#: Warn if a node uses more than this fraction of its file descriptor limit.
 _OPEN_SHARE: Final = 0.8
-#: Below this share, two of three nodes have room for the clients of the third, and watches are below their limit.
+#: Warn if a node uses this fraction of its connection limit. Below it, if one of three nodes fails, the other two have room for
+#: its clients. The number of watches is then below its limit, too.
 _CONNECTIONS_SHARE: Final = 0.6
-#: Half of the connections that may be watches. Below it, one of two replicas has room for the mirrors of the other.
+#: Warn if watches use this fraction of a node's connection limit. Watches may use three quarters of the connections, and this is
+#: half of that. Below it, if one of two read replicas fails, the other has room for the watches of its mirrors (client-side
+#: copies of keys).
 _WATCHES_SHARE: Final = 0.375
-#: The share of the quota, and of the leases, from which an alert fires, too.
+#: Warn if this fraction of the storage quota, or of the lease limit, is in use. The Prometheus alerts use the same threshold.
 _QUOTA_SHARE: Final = 0.8
 _LABEL = re.compile(r'(\w+)=("(?:[^"\\]|\\.)*")')
-#: The uses of a node's certificates: in the metrics, and in findings.
+#: Maps the `use` label of the certificate metrics to the wording that is shown to the user.
 _CERTIFICATE_USES: Final = {"HTTPS": "HTTPS", "peers": "connections between nodes"}
 
 
 def findings_of_machines(looks: Sequence[Look], has_login: bool, wall: Callable[[], float]) -> list[Finding]:
-    """Check disks, open files, clocks, certificates and access. `wall` returns the wall clock time.
+    """Check the disk, file descriptors, clock, certificates and access control of each node that has responded.
 
-    With `has_login`, requests contain credentials, so that a response does not show whether authentication is required.
+    `wall` returns the wall clock time. `has_login` is true if the command's requests contain credentials. In that case, a
+    successful response does not show whether the node requires authentication.
     """
     found: list[Finding] = []
     for look in looks:
@@ -102,14 +109,15 @@ def _open_files(look: Look) -> Iterator[Finding]:
 
 def _connections(look: Look) -> Iterator[Finding]:
     most, count = look.metrics.get("hraft_http_connections_limit"), look.metrics.get("hraft_http_connections", 0)
-    watches_count = min(count, look.metrics.get("hraft_http_watchers", 0))  # Those of gRPC share their connections.
+    # gRPC watches share connections, so there can be more watches than connections.
+    watches_count = min(count, look.metrics.get("hraft_http_watchers", 0))
     if most and (count >= _CONNECTIONS_SHARE * most or watches_count >= _WATCHES_SHARE * most):
         seen = f"{count:.0f} of {most:.0f} connections are in use, and the clients of a failed node would need more"
         yield Finding(Level.WARNING, "connections", look.name, seen=seen, advice=ADVICE_FOR_CONNECTIONS)
 
 
 def _clock(look: Look) -> Iterator[Finding]:
-    """Check the wall clock. Raft does not depend on it, but certificates and the times in logs do."""
+    """Check the node's wall clock. Raft does not depend on it, but certificate validation and log timestamps do."""
     ahead_seconds = look.clock_ahead_seconds
     if ahead_seconds is None:
         return
@@ -133,7 +141,7 @@ def _certificates(look: Look, now: float) -> Iterator[Finding]:
         expires_at = look.metrics.get(f'hraft_certificate_expires_timestamp_seconds{{use="{label}"}}')
         if expires_at is None:
             continue
-        found = details.get(label, {})  # Nodes up to 0.3 report only the time.
+        found = details.get(label, {})  # Nodes up to hraft 0.3 report only the expiry time, without these details.
         if error := found.get("error"):
             seen = f"it cannot use its certificate files for {use}: {error}"
             advice = "correct the files; until then, the node uses the old certificates, and does not start again"
@@ -151,13 +159,17 @@ def _certificates(look: Look, now: float) -> Iterator[Finding]:
 
 
 def _labels(look: Look, metric: str) -> Iterator[dict[str, str]]:
-    """Return the labels of each sample of a metric. Their escapes are a subset of those of JSON."""
+    """Yield the labels of each sample of a Prometheus metric.
+
+    Label values are decoded as JSON strings, because their escape sequences are a subset of JSON's.
+    """
     for sample in look.metrics:
         if sample.startswith(f"{metric}{{"):
             yield {name: json.loads(value, strict=False) for name, value in _LABEL.findall(sample)}
 
 
 def _way(looks: Sequence[Look], has_login: bool) -> Iterator[Finding]:
+    """Warn about nodes that are reached over the network without TLS or without authentication."""
     for look in looks:
         parts = urlsplit(look.url)
         if not look.status or _is_here(parts.netloc):
@@ -167,7 +179,7 @@ def _way(looks: Sequence[Look], has_login: bool) -> Iterator[Finding]:
             yield Finding(
                 Level.WARNING, "encryption", look.name, seen=seen, advice="enable TLS with --cert and --key: docs/security.md"
             )
-        # Nodes before 0.2 do not report whether they have users.
+        # Nodes before hraft 0.2 do not report `auth`. For them, assume that it is enabled if the command has sent credentials.
         if not look.status.get("auth", has_login):
             advice = "enable authentication with --auth: docs/security.md"
             yield Finding(Level.WARNING, "users", look.name, seen=f"{look.url} requires no authentication", advice=advice)

@@ -1,4 +1,4 @@
-"""The file with all findings and responses that a user can send to others."""
+"""Builds the file of `hraft doctor --save`, which has all findings and node responses, for sharing with others."""
 
 from __future__ import annotations
 
@@ -16,14 +16,17 @@ from hraft.cli.operating.doctor.looks import Look
 from hraft.client.client import Client
 from hraft.client.errors import ClientError
 
-#: What each node tells about itself. None of it contains keys, values or secrets.
+#: The HTTP paths whose responses are saved for each node. None of these responses contains keys, values or secrets.
 _REPORTED: Final = ("/v1/status", "/v1/cluster", "/readyz?verbose", "/livez?verbose", "/metrics")
 
 
 async def report_of(client: Client, looks: Sequence[Look]) -> dict[str, dict[str, Any]]:
-    """Return the responses of all nodes that respond, by node and path."""
+    """Request the `_REPORTED` paths from each reachable node, and return the responses by node name and path.
+
+    Only the status is included for a node behind a load balancer, and for a node that must not receive credentials.
+    """
     report: dict[str, dict[str, Any]] = {}
-    for look in looks:  # Python 3.10 has no `await` in nested comprehensions.
+    for look in looks:  # This is a loop because Python 3.10 does not allow `await` in nested comprehensions.
         if look.is_shared or (look.is_anonymous and look.status):
             report[look.name] = {"/v1/status": look.status}
         elif look.status:

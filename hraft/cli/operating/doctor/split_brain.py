@@ -1,7 +1,9 @@
-"""The check for split brain: it compares the clusters that respond, and lists the commands that keep one of them.
+"""The split brain check of `hraft doctor`. It compares the clusters that respond, and explains how to keep only one.
 
-Clusters are *related* if they come from the same data, through a restore, a recovery or a copy of a directory. The advice never
-stops the only cluster that serves clients, and never gives up a cluster for one that has no majority.
+Clusters are *related* if they come from the same data, through a restore, a recovery or a copy of a data directory.
+
+The advice follows two rules. It never stops the only cluster that serves clients. And it never discards a cluster in favour of a
+cluster that has no majority.
 """
 
 from __future__ import annotations
@@ -25,18 +27,19 @@ _KEEP_DIRECTORIES: Final = "data directories away, and keep them: `hraft log rep
 @dataclass(frozen=True, slots=True)
 class _Node:
     name: str
-    #: The name, and also the HTTP address if another cluster has a node of the same name.
+    #: The node's name for messages. It includes the HTTP address if another cluster has a node with the same name.
     description: str
     is_unreachable: bool = False
 
 
 class _Cluster:
-    """The facts about one cluster, from those of its nodes that have responded. None means that a fact is unknown."""
+    """The state of one cluster, combined from the responses of its nodes. An attribute is None if its value is unknown."""
 
     def __init__(self, looks: Sequence[Look]) -> None:
         looks = list(map(_with_node_name, looks))
         self.looks = sorted(looks, key=lambda look: (look.status.get("role") != "leader", not look.status, look.name))
-        #: The leader if it has responded, because the leader has the latest state.
+        #: The node whose response is used for the cluster's members and revision. This is the leader if the leader has responded,
+        #: because it has the latest state.
         self.source = self.looks[0]
         self.claims = [look.claim for look in looks if look.claim is not None]
         self.view: ClusterView | None = self.source.view
@@ -44,7 +47,7 @@ class _Cluster:
         self.has_leader = any(look.has_leader for look in looks)
         self.serves = any(map(_serves, looks))
         self.revision: int | None = self.source.status.get("revision")
-        #: These two depend on the other clusters, and are set by `_clusters`.
+        #: `label` (such as "A") and `nodes` depend on the other clusters, so `_clusters` sets them later.
         self.label = ""
         self.nodes: list[_Node] = []
 
@@ -61,7 +64,7 @@ class _Cluster:
 
     @property
     def is_restored(self) -> bool | None:
-        # Not every member of a restored cluster reports the restore.
+        # One node that reports a restore is enough, because not every member of a restored cluster reports it.
         reports = [look.claim.is_restored if look.claim else None for look in self.looks]
         if any(reports):
             return True
@@ -78,7 +81,10 @@ class _Cluster:
 
 
 def _with_node_name(look: Look) -> Look:
-    """Return the look with the name from its claim. An endpoint that has rejected the login is otherwise named by its URL."""
+    """Return `look` with the node name from its /v1/discovery response (`claim`), if the node has returned no status.
+
+    Without this, an endpoint that has rejected the credentials would be named by its URL.
+    """
     if not look.status and look.claim is not None and look.claim.node_id:
         return replace(look, name=look.claim.node_id)
     return look
@@ -91,7 +97,7 @@ def _serves(look: Look) -> bool:
 
 
 def findings_of_split_brain(looks: Sequence[Look]) -> list[Finding]:
-    """Return one problem with a line for each cluster, or nothing if there is only one cluster."""
+    """Return one finding that has a line for each cluster, or an empty list if there is no split brain."""
     clusters = _clusters(looks)
     unknown = _unknown_addresses(looks, clusters)
     if len(clusters) < 2 and not unknown:
@@ -108,9 +114,10 @@ def findings_of_split_brain(looks: Sequence[Look]) -> list[Finding]:
 
 
 def advice_in_split_brain(looks: Sequence[Look]) -> str:
-    """Return what replaces all other advice to start, stop or replace a node; empty if there is no sign of split brain.
+    """Return a caution that replaces all advice to start, stop or replace a node, or "" if there is no sign of split brain.
 
-    A voter that is started can revive an outdated cluster, and a node that is stopped can be the only one that works.
+    The usual advice is dangerous in a split brain. Starting a voter can revive an outdated cluster, and stopping a node can stop
+    the only node that works.
     """
     if findings_of_split_brain(looks):
         return "see the check `cluster` below before you start, stop or replace a node"
@@ -128,7 +135,10 @@ def advice_in_split_brain(looks: Sequence[Look]) -> str:
 
 
 def _clusters(looks: Sequence[Look]) -> list[_Cluster]:
-    """Return the clusters in an order that does not depend on the endpoints, so that a second run has the same labels."""
+    """Group the nodes into clusters, and label the clusters A, B and so on.
+
+    Their order does not depend on the order of the endpoints, so a second run of the command assigns the same labels.
+    """
     clusters = [_Cluster(group) for group in by_cluster(looks)]
     clusters.sort(key=_order)
     for number, cluster in enumerate(clusters):
@@ -143,7 +153,10 @@ def _order(cluster: _Cluster) -> tuple[bool, bool, int, str, str]:
 
 
 def _nodes(cluster: _Cluster, others: Sequence[_Cluster]) -> list[_Node]:
-    """Return the nodes that have responded, and the other members unless their machine runs a node of another cluster."""
+    """Return the nodes to list for `cluster`: those that have responded, and its remaining members.
+
+    A member is left out if its machine now runs a node of one of the `others`.
+    """
     other_looks = [look for other in others for look in other.looks]
     other_names = {look.name for look in other_looks}
     nodes = {}
@@ -152,19 +165,23 @@ def _nodes(cluster: _Cluster, others: Sequence[_Cluster]) -> list[_Node]:
         nodes[look.name] = _Node(look.name, description)
     taken_urls = {look.url for look in other_looks}
     taken_addresses = {look.status["me"].get("address") for look in other_looks if look.status}
-    # If the machine of a member is down, it counts for the cluster that has a leader.
+    # An unreachable machine can be a member of two clusters. List it only under the cluster that has a leader.
     if not cluster.has_leader:
         taken_addresses |= {member.raft_address for other in others if other.has_leader for member in other.members}
     for member in cluster.members:
         if member.raft_address in taken_addresses or url_of(member.http_address or "") in taken_urls:
             continue
-        # The members of a cluster that gets no credentials have not been asked.
+        # If the command may not send credentials to this cluster (`is_anonymous`), it has not contacted the remaining members. So
+        # they are not marked as unreachable.
         nodes.setdefault(member.node_id, _Node(member.node_id, member.node_id, not cluster.source.is_anonymous))
     return [nodes[name] for name in sorted(nodes)]
 
 
 def _unknown_addresses(looks: Sequence[Look], clusters: Sequence[_Cluster]) -> list[Look]:
-    """Return the addresses at which the nodes see another cluster, if this command cannot tell which cluster that is."""
+    """Return a `Look` for each address at which the nodes report another cluster, but which this command could not identify.
+
+    The request to such an address has failed, and none of the other `clusters` lists the address as a member.
+    """
     failed = {look.url: look for look in looks if look.cluster is None}
     unknown = {}
     for cluster in clusters:
@@ -183,7 +200,8 @@ def _line(cluster: _Cluster) -> str:
         leader = next(filter(None, leaders))
     revision = "unknown"
     if cluster.source.status:
-        revision = "none" if cluster.revision is None else str(cluster.revision)  # An application has no revision.
+        # A node that runs an application's own state machine reports no revision.
+        revision = "none" if cluster.revision is None else str(cluster.revision)
     origin = {True: "from a restore", False: "not from a restore", None: "restore unknown"}[cluster.is_restored]
     if cluster.is_unused:
         origin += ", and no client has written to it"
@@ -218,7 +236,7 @@ def _names(cluster: _Cluster, marks_unreachable: bool = False) -> str:
 
 
 def _advice(clusters: Sequence[_Cluster]) -> Iterator[str]:
-    """Yield the lines of the advice. The steps of a list are indented."""
+    """Yield the lines of advice for resolving the split brain. Numbered steps are indented."""
     if len(clusters) < 2:
         yield f"before you stop a node, repeat this command where it can reach that address, or correct --join: {_MANUAL}"
         return
@@ -235,7 +253,8 @@ def _advice(clusters: Sequence[_Cluster]) -> Iterator[str]:
     if related:
         yield from _choice(related)
     else:
-        # An unrelated cluster has other data, so it is no substitute for a cluster that has lost its majority.
+        # Offer to keep only the clusters that have a majority. The clusters are unrelated and have different data, so none of
+        # them can replace a cluster that has lost its majority.
         yield from _choice([cluster for cluster in clusters if cluster.has_majority])
     for cluster in clusters:
         has_substitute = any(other.has_majority or not other.is_state_known for other in _related_to(cluster, clusters))
@@ -251,7 +270,10 @@ def _related_to(cluster: _Cluster, clusters: Sequence[_Cluster]) -> list[_Cluste
 
 
 def _choice(clusters: Sequence[_Cluster]) -> Iterator[str]:
-    """Yield the steps for each cluster that can be kept without stopping the only one that works."""
+    """Yield the instructions for keeping each of the clusters and stopping the others.
+
+    There are no instructions for a cluster if keeping it would mean stopping the only cluster that works.
+    """
     for kept in clusters:
         others = _related_to(kept, clusters) or [other for other in clusters if other is not kept]
         working = [other for other in others if other.serves or not other.is_state_known]
@@ -267,14 +289,15 @@ def _choice(clusters: Sequence[_Cluster]) -> Iterator[str]:
 
 def _steps(kept: _Cluster, others: Sequence[_Cluster]) -> Iterator[str]:
     names = " and ".join(f"{other.label} ({_names(other)})" for other in others)
-    # The address does not replace the others in --join, because --bootstrap-expect needs all of them.
+    # The advice is to add this address to --join, not to replace the list, because --bootstrap-expect needs all addresses.
     join = f"Their --join must include {place_of(kept.source.url)}"
     stop = f"Stop all nodes of {names}: {_STOP} on each machine."
     if any(node.is_unreachable for other in others for node in other.nodes):
         stop += " Keep the unreachable ones from starting."
     yield stop
     if any(_may_have_higher_fences(other, kept) for other in others):
-        # This must name no node. The cluster serves again after the first step, so its present leader may fall behind.
+        # These steps must not name the node to recover from. The kept cluster serves clients again after the first step, so its
+        # current leader may no longer be the most up-to-date node when the operator gets here.
         yield f"Stop all nodes of {kept.label} ({_names(kept)}), too. Then run `hraft recover DIR` on each of them."
         yield (
             "On the one with the highest term, and then the highest entry, run `hraft recover DIR NEW`, and start that node "
@@ -293,7 +316,7 @@ def _steps(kept: _Cluster, others: Sequence[_Cluster]) -> Iterator[str]:
 
 
 def _may_have_higher_fences(dropped: _Cluster, kept: _Cluster) -> bool:
-    """Return whether the dropped cluster may have given out higher fencing tokens than the kept one will give out next."""
+    """Return whether the `dropped` cluster may have issued higher fencing tokens than the `kept` cluster will issue next."""
     if not dropped.is_related(kept) or dropped.is_unused:
         return False
     if dropped.is_restored and kept.is_restored is False:
