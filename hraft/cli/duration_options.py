@@ -1,4 +1,4 @@
-"""The types of options that take seconds. They also accept durations such as 90s, 5m and 1h30m."""
+"""Click parameter types for options that take seconds. They also accept durations such as 90s, 5m and 1h30m."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from hraft.durations import parse_seconds, parse_whole_seconds
 
 
 class Seconds(click.FloatRange):
-    """A duration within limits, as a float."""
+    """A click parameter type that parses a duration into seconds (a float), and checks its range."""
 
     name = "duration"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        """Return the seconds."""
+        """Return the duration in seconds, or fail with a usage error."""
         try:
             seconds = parse_seconds(value) if isinstance(value, str) else value
         except ValueError as error:
@@ -24,12 +24,12 @@ class Seconds(click.FloatRange):
 
 
 class WholeSeconds(click.IntRange):
-    """A duration within limits, as an int."""
+    """A click parameter type that parses a duration into whole seconds (an int), and checks its range."""
 
     name = "duration"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        """Return the seconds."""
+        """Return the duration in whole seconds, or fail with a usage error."""
         try:
             seconds = parse_whole_seconds(value) if isinstance(value, str) else value
         except ValueError as error:

@@ -26,13 +26,16 @@ from hraft.cli.printing import BROKEN_PIPE, OutputFailed, Printing, complain, di
 from hraft.errors import in_words, printable
 from hraft.operating_system.shell import keep_all_characters
 
-#: Exit codes. They differ from those of results, such as 1 for a key that does not exist.
+#: Exit codes for an OSError and for a failed write to stdout. They differ from the exit codes that report a command's result,
+#: such as 1 for a key that does not exist.
 FAILED, OUTPUT_FAILED = 5, 8
-#: In the `meta` of a context: whether --json is anywhere on the command line.
+#: The key in `click.Context.meta` that stores whether --json appears anywhere on the command line.
 _IS_JSON = "hraft.is_json"
+#: The prefix for the parameter name of a global option that is copied to a subcommand.
 _GLOBAL = "global_"
 
-#: The subcommands as `hraft --help` lists them: the name, the module and the function that define it, and what it does.
+#: The subcommands, grouped under the headings of `hraft --help`. Each command name maps to its module (below `hraft.cli`), its
+#: function in that module, and its one-line help text.
 SUBCOMMANDS: dict[str, dict[str, tuple[str, str, str]]] = {
     "Keys": {
         "get": ("store.keys", "get", "Print the value of a key."),
@@ -87,7 +90,7 @@ SUBCOMMANDS: dict[str, dict[str, tuple[str, str, str]]] = {
         "version": ("completion", "version", "Print the version."),
     },
 }
-#: Other names, which are not listed.
+#: Alternative names of subcommands. `hraft --help` does not list them.
 _ALIASES = {"set": "put", "rm": "del", "list": "ls"}
 
 
@@ -99,12 +102,16 @@ class BadCommandLine(click.ClickException):
         self.exit_code = error.exit_code  # type: ignore[misc]
 
     def show(self, file: IO[Any] | None = None) -> None:
-        """Print the error. Click would also print the usage."""
+        """Print only the error as JSON, without the usage text that click would add."""
         click.echo(json.dumps({"error": "usage", "detail": " ".join(self.message.split())}), file=file, err=file is None)
 
 
 class CommandLine(click.Group):
-    """The root of all subcommands. Until a subcommand is used, it is only a name with a help text."""
+    """The root command group, which imports its subcommands lazily.
+
+    Each subcommand is registered as a stub that has only a name and a help text. `resolve_command` imports the real command when
+    it is used.
+    """
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         super().__init__(*arguments, **options)
@@ -113,7 +120,7 @@ class CommandLine(click.Group):
                 self.add_command(click.Command(name, help=text))
 
     def resolve_command(self, ctx: click.Context, args: list[str]) -> tuple[str | None, click.Command | None, list[str]]:
-        """Import the subcommand."""
+        """Resolve the subcommand's name or alias, and return the imported command instead of its stub."""
         name, _, rest = super().resolve_command(ctx, [_ALIASES.get(args[0], args[0]), *args[1:]])
         return name, None if name is None else self.load(name), rest
 
@@ -125,33 +132,37 @@ class CommandLine(click.Group):
         return command
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the subcommands in groups."""
+        """Write the list of subcommands for `hraft --help`, grouped under headings."""
         for title, section in SUBCOMMANDS.items():
             with formatter.section(title):
                 formatter.write_dl([(f"{name:10}", text) for name, (_, _, text) in section.items()])
 
     def main(self, *arguments: Any, **options: Any) -> NoReturn:
-        """Run the command and exit. Click would exit with 1 if stdout cannot be written, which means "no" here."""
+        """Run the command, and exit the process with its exit code.
+
+        Errors are handled here instead of in click. Click would exit with 1 if stdout cannot be written, but hraft uses 1 for a
+        negative result, such as a missing key.
+        """
         _open_closed_streams()
         keep_all_characters()
         if isinstance(sys.stdout, io.TextIOWrapper):
-            # A key or value can contain characters that the encoding of the terminal lacks.
+            # Escape characters that the terminal's encoding cannot represent. Keys and values can contain any character.
             sys.stdout.reconfigure(errors="backslashreplace")
         code: Any
         try:
-            # On Windows, click would expand variables and wildcards in keys and values.
+            # `windows_expand_args` is off, because on Windows click would expand variables and wildcards in keys and values.
             code = super().main(*arguments, **{**options, "standalone_mode": False, "windows_expand_args": False})
         except click.ClickException as error:
             code = error.exit_code
             try:
-                # The message may quote an argument or the name of a file.
+                # Escape control characters in the message, because it may quote an argument or a file name.
                 text = io.StringIO()
                 error.show(text)
                 click.echo(printable(text.getvalue()), err=True, nl=False)
             except OSError:
                 discard(sys.stderr)
         except click.Abort:
-            # Ctrl-C in a prompt.
+            # The user pressed Ctrl-C at a prompt.
             code = 128 + signal.SIGINT
         except OutputFailed as error:
             discard(sys.stdout)
@@ -180,29 +191,37 @@ class CommandLine(click.Group):
 
 @contextmanager
 def _reported(is_json: bool) -> Iterator[None]:
-    """Report usage errors as JSON if `is_json` is set, and handle failed writes, because click prints the help text here."""
+    """Handle usage errors, Ctrl-C and failed writes to stdout in the `with` block.
+
+    Usage errors are reported as JSON if `is_json` is set. Writes can fail even while arguments are parsed, because click prints
+    the help text at that point.
+    """
     try:
         with output():
             yield
     except KeyboardInterrupt:
-        # Ctrl-C while no reactor runs.
+        # The user pressed Ctrl-C while the Twisted reactor, which has its own signal handlers, was not running.
         sys.exit(128 + signal.SIGINT)
     except BrokenPipeError:
-        # Click would exit with 1.
+        # The reader of stdout closed the pipe. Exit as after SIGPIPE; click would exit with 1.
         discard(sys.stdout)
         sys.exit(BROKEN_PIPE)
     except click.ClickException as error:
         explained = _with_advice(error) if isinstance(error, click.NoSuchOption) else error
-        # A group without a subcommand prints its help, which is never JSON.
+        # A command group that is called without a subcommand prints its help text, which stays plain text even with --json.
         raise (BadCommandLine(explained) if is_json and not isinstance(error, NoArgsIsHelpError) else explained) from error
 
 
 def _with_advice(error: click.NoSuchOption) -> click.NoSuchOption:
-    """Add a hint to the error, because a key or a value such as -5 looks like an option."""
+    """Return the "no such option" error with a hint added, if one applies.
+
+    The usual hint is to write `--` before the arguments, because click mistakes a key or a value such as -5 for an option.
+    """
     arguments = [] if error.ctx is None else [each for each in error.ctx.command.params if isinstance(each, click.Argument)]
     if error.ctx is None or not arguments or error.possibilities:
         return error
-    if error.option_name == "--prefix" and error.ctx.command.name in ("get", "ls", "du"):  # etcdctl and `del` have this option.
+    # Users are likely to try --prefix with these commands, because etcdctl and `hraft del` have that option.
+    if error.option_name == "--prefix" and error.ctx.command.name in ("get", "ls", "du"):
         advice = "`hraft ls PREFIX` prints the keys with a prefix"
         if error.ctx.command.name == "du":
             advice = "write `hraft du PREFIX`"
@@ -214,9 +233,10 @@ def _with_advice(error: click.NoSuchOption) -> click.NoSuchOption:
 
 
 def _open_closed_streams() -> None:
-    """Open standard streams that the shell has closed (`>&-`), so that no socket gets their numbers.
+    """Reopen on /dev/null each standard stream that the shell has closed (`>&-`).
 
-    They are opened in the wrong direction, so that reads and writes still fail.
+    This keeps sockets from getting the file descriptors 0 to 2. Stdin is opened write-only and stdout read-only, so using them
+    still fails, as it would on a closed stream.
     """
     for number, (name, flags) in enumerate((("stdin", os.O_WRONLY), ("stdout", os.O_RDONLY), ("stderr", os.O_WRONLY))):
         if getattr(sys, name) is None:
@@ -236,7 +256,7 @@ def _accept_global_options(command: click.Command, options: list[click.Option]) 
     for option in options:
         if taken.isdisjoint(option.opts):
             accepted = copy(option)
-            # Under another name, because subcommands have arguments with the same ones.
+            # Rename the copied option, because a subcommand can have an argument of the same name, such as `key`.
             accepted.name = f"{_GLOBAL}{option.name}"
             accepted.hidden, accepted.expose_value, accepted.callback = True, False, _set_global_option
             command.params.append(accepted)

@@ -16,17 +16,17 @@ import click
 
 from hraft.errors import printable
 
-#: The exit code after SIGPIPE, which Windows does not have.
+#: The exit code of a process that SIGPIPE has ended. The signal's number is written out, because Windows has no SIGPIPE.
 BROKEN_PIPE = 128 + 13
 
 #: The length at which values in a table are cut off.
 _VALUE_CHARACTERS_COUNT = 60
-#: How much is shown of a value after a long key.
+#: The minimum width to which the last column of a table is cut, so that part of a value is visible even after a long key.
 _LEAST_CHARACTERS_COUNT = 20
-#: The first columns of a table, which are printed even if the terminal is too narrow.
+#: The number of leading table columns that are printed even if the terminal is too narrow.
 _NEEDED_COLUMNS_COUNT = 3
 
-#: Returns the colour of a row, or None for the default colour.
+#: A callback that returns the colour of a table row, or None for the default colour.
 ColourOf: TypeAlias = Callable[[Sequence[str]], str | None]
 
 
@@ -35,9 +35,10 @@ class OutputFailed(Exception):
 
 
 class Printing:
-    """Writes to stdout: unchanged into pipes and files, without escape sequences to a terminal.
+    """Writes a command's results to stdout.
 
-    Every method raises OutputFailed and BrokenPipeError.
+    Data goes unchanged to pipes and files. On a terminal, control characters are escaped, so that stored data cannot inject
+    escape sequences. Every method that writes can raise OutputFailed or BrokenPipeError.
     """
 
     def __init__(self, is_json: bool, out: IO[str] | None = None) -> None:
@@ -61,7 +62,10 @@ class Printing:
             self._out.flush()
 
     def raw(self, data: bytes) -> None:
-        """Write bytes unchanged. On a terminal, control characters are escaped so that JSON stays valid."""
+        """Write bytes unchanged, unless stdout is a terminal.
+
+        On a terminal, control characters are replaced by JSON escape sequences, so output that is JSON stays valid.
+        """
         if self.is_terminal:
             with output():
                 self._out.write(_escaped(data.decode("utf-8", "backslashreplace")))
@@ -83,7 +87,7 @@ class Printing:
         colour_of: ColourOf = lambda row: None,
         is_last_cut: bool = False,
     ) -> None:
-        """Write a table with a heading to a terminal, and tab-separated values without it to other outputs.
+        """Write a table: aligned and with a header row on a terminal, otherwise as tab-separated values without a header.
 
         The last columns are omitted if the terminal is too narrow for them. With `is_last_cut`, the last column is cut off at the
         edge of the terminal.
@@ -94,7 +98,7 @@ class Printing:
             return
         cells = [columns, *([_visible(cell) for cell in row] for row in rows)]
         room = shutil.get_terminal_size().columns
-        # A longer cell shifts the rest of its own row only.
+        # Cells wider than `most` do not count for the column width. Such a cell shifts only the rest of its own row.
         most = max(room // 2, *map(_width, columns))
         widths = [max(width for width in map(_width, column) if width <= most) for column in zip(*cells, strict=True)]
         while len(widths) > _NEEDED_COLUMNS_COUNT and sum(widths) + 2 * len(widths) - 2 > room:
@@ -114,7 +118,10 @@ class Printing:
 
 @contextmanager
 def output() -> Iterator[None]:
-    """Turn errors of writes to stdout into OutputFailed. Other OSErrors contain a file name, and are passed on."""
+    """Turn a failed write to stdout in the `with` block into OutputFailed.
+
+    BrokenPipeError propagates unchanged. So does an OSError with a file name, because it does not come from stdout.
+    """
     try:
         yield
     except BrokenPipeError:
@@ -126,7 +133,7 @@ def output() -> Iterator[None]:
 
 
 def complain(text: str) -> None:
-    """Write a line to stderr, and ignore errors: the exit code still reports the problem."""
+    """Write a line to stderr. A failed write is ignored, because the exit code still reports the problem."""
     text = printable(text)
     try:
         click.echo(click.style(text, fg="red") if has_colours(sys.stderr) else text, err=True)
@@ -135,7 +142,10 @@ def complain(text: str) -> None:
 
 
 def discard(stream: IO[str]) -> None:
-    """Discard the buffered and all later output of a stream. Otherwise Python would write it at exit and change the exit code."""
+    """Redirect a stream to /dev/null, which discards its buffered and future output.
+
+    Call this after a write has failed. Python flushes the stream at exit, and a second failure would change the exit code.
+    """
     with suppress(OSError, ValueError):
         null = os.open(os.devnull, os.O_WRONLY)
         os.dup2(null, stream.fileno())
@@ -143,7 +153,7 @@ def discard(stream: IO[str]) -> None:
 
 
 def has_colours(stream: IO[str]) -> bool:
-    """Return whether the stream is a terminal with colours that the user wants (https://no-color.org)."""
+    """Return whether the stream is a colour terminal and the user has not set NO_COLOR (https://no-color.org)."""
     return stream.isatty() and not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
 
 
@@ -162,7 +172,7 @@ def _cut(text: str, width: int) -> str:
 
 
 def shown(data: bytes) -> str:
-    """Return bytes as printable text. Other bytes and terminal control characters are escaped."""
+    """Return bytes as printable text. Invalid UTF-8 and terminal control characters are escaped."""
     return _visible(data.decode("utf-8", "backslashreplace"))
 
 
@@ -171,7 +181,7 @@ def _visible(text: str) -> str:
 
 
 def _escaped(text: str) -> str:
-    """Return text of several lines with the escape sequences of JSON for characters that cannot be seen."""
+    """Replace unprintable characters by JSON escape sequences, but keep newlines and tabs."""
     return "".join(each if each.isprintable() or each in "\n\t" else json.dumps(each)[1:-1] for each in text)
 
 
@@ -187,7 +197,7 @@ def mebibytes(size_bytes: float) -> str:
 
 
 def field(name: str, data: bytes) -> dict[str, str]:
-    """Return bytes as a JSON field: text, or base64 under a different name if they are not UTF-8."""
+    """Return bytes as a JSON field: `{name: text}` if they are UTF-8, otherwise base64 in the field `NAME_base64`."""
     try:
         return {name: data.decode()}
     except UnicodeDecodeError:
@@ -195,6 +205,6 @@ def field(name: str, data: bytes) -> dict[str, str]:
 
 
 def field_bytes(document: dict[str, Any], name: str) -> bytes:
-    """Return the bytes of a JSON field that is text, or base64 under a different name."""
+    """Return the bytes of a JSON field, which is either text in `name` or base64 in the field `NAME_base64`."""
     text = document.get(name)
     return base64.b64decode(document[f"{name}_base64"]) if text is None else text.encode()

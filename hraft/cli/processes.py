@@ -1,6 +1,6 @@
-"""Finds, signals and ends the processes of the COMMAND that `hraft lock`, `hraft once` and `hraft watch` run.
+"""Starts, signals and terminates the user's COMMAND that `hraft lock`, `hraft once` and `hraft watch` run.
 
-On Linux that includes all its descendants; elsewhere only the command itself.
+On Linux, signals also reach all descendants of the command. On other systems, they reach only the command's own process.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ import click
 
 from hraft.operating_system import IS_LINUX, IS_POSIX
 
-#: From SIGTERM to SIGKILL.
+#: How long a process has to exit after SIGTERM before it gets SIGKILL.
 GRACE_SECONDS = 5.0
-#: Of Linux' prctl(2): orphaned descendants become children of this process instead of init's.
+#: The Linux prctl(2) option that makes orphaned descendants children of this process instead of init.
 _PR_SET_CHILD_SUBREAPER = 36
 _HEAD_BYTES = 256
 
@@ -47,7 +47,8 @@ def _obstacle(program: str) -> str | None:
     words = line[2:].split() if line.startswith(b"#!") and IS_POSIX else []
     if not words:
         return None
-    # After an option, a carriage return is up to the interpreter.
+    # Detect a "#!" line that ends with CRLF. That is certain to fail only if the carriage return follows the interpreter's name.
+    # If it follows an option, the interpreter may accept it.
     names_count = 2 if words[0].endswith(b"/env") else 1
     if len(words) == names_count and line.endswith(words[-1] + b"\r"):
         return "its lines end with CRLF, as on Windows; convert them, for example with dos2unix"
@@ -55,14 +56,18 @@ def _obstacle(program: str) -> str | None:
 
 
 def _first_line(path: str) -> bytes:
-    with suppress(OSError), open(path, "rb") as file:  # A program need not be readable.
+    with suppress(OSError), open(path, "rb") as file:  # A program can be executable without being readable.
         return file.readline(_HEAD_BYTES).removesuffix(b"\n")
     return b""
 
 
 def start_program(start: Callable[[tuple[str, ...]], T], command: tuple[str, ...]) -> T:
-    """Return `start(command)`. A script without "#!" is run by /bin/sh, as in a shell or a crontab. Raises OSError."""
-    if not IS_POSIX:  # By itself, Windows only finds .exe files, and not npm.cmd, for example.
+    """Start a program by calling `start(command)`, and return the result. Raises OSError.
+
+    A script without a "#!" line is run by /bin/sh, as it would be in a shell or a crontab.
+    """
+    # Look up the full path first, because Windows itself finds only .exe files, and would miss npm.cmd, for example.
+    if not IS_POSIX:
         return start((shutil.which(command[0]) or command[0], *command[1:]))
     try:
         return start(command)
@@ -74,18 +79,24 @@ def start_program(start: Callable[[tuple[str, ...]], T], command: tuple[str, ...
 
 
 def shell_code(code: int) -> int:
-    """Return an exit code, which is negative after a signal, as a shell reports it."""
+    """Convert a `subprocess` return code to a shell's exit code: -N (killed by signal N) becomes 128 + N."""
     return code if code >= 0 else 128 - code
 
 
 def adopt_orphans() -> None:
-    """From now on, keep processes whose parent ends among the descendants of this process, which has to reap them."""
+    """On Linux, make this process the new parent of any descendant whose own parent exits from now on.
+
+    Such orphans remain descendants of this process, which must reap them.
+    """
     if IS_LINUX:
         ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
 
 def start_reaper(report: Callable[[int, int], None]) -> Thread:
-    """Return a thread that calls `report(pid, status)` for each child that stops or ends, and runs until no child is left."""
+    """Start and return a thread that reaps child processes until none is left.
+
+    The thread calls `report(pid, status)` for each child that is stopped or exits.
+    """
 
     def reap() -> None:
         with suppress(ChildProcessError):
@@ -98,7 +109,10 @@ def start_reaper(report: Callable[[int, int], None]) -> Thread:
 
 
 def signal_all(number: signal.Signals, command_pid: int | None) -> None:
-    """Send a signal to all descendants of this process. Without /proc, send it to the command, if that is still running."""
+    """Send a signal to all descendants of this process.
+
+    Without /proc, the descendants cannot be listed, so only `command_pid` gets the signal. Pass None if the command has exited.
+    """
     for pid in _descendants() or ([] if command_pid is None else [command_pid]):
         # A process of another user (sudo) cannot be signalled.
         with suppress(ProcessLookupError, PermissionError):
@@ -113,7 +127,8 @@ def end_all(process: subprocess.Popen[bytes]) -> None:
             process.wait(GRACE_SECONDS)
         process.kill()
         return
-    adopt_orphans()  # Not before: daemons that earlier commands have started must go on.
+    # Adopt orphans only now. Daemons that earlier commands left behind would otherwise be our descendants, and be killed.
+    adopt_orphans()
     reaper = start_reaper(lambda pid, status: None)
     for numbers in ((signal.SIGTERM, signal.SIGCONT), (signal.SIGKILL,)):
         for number in numbers:
@@ -127,7 +142,8 @@ def _descendants() -> list[int]:
     for name in os.listdir("/proc") if os.path.exists("/proc/self/stat") else ():
         if name.isdecimal():
             with suppress(OSError), open(f"/proc/{name}/stat", "rb") as file:
-                # The name of the program is in parentheses, and may contain parentheses.
+                # The parent's pid is the second field after the last ")". The program name before it is in parentheses, and may
+                # itself contain parentheses.
                 parent = file.read().rpartition(b")")[2].split()[1]
                 children[int(parent)].append(int(name))
     found = [os.getpid()]

@@ -1,4 +1,4 @@
-"""Runs a subcommand in the reactor of Twisted: those that wait for Deferreds, such as the end of a child process."""
+"""Runs a subcommand in the Twisted reactor. Subcommands need this to wait for Deferreds, such as a child process's exit."""
 
 from __future__ import annotations
 
@@ -16,12 +16,15 @@ from hraft.client.credentials import Credentials
 from hraft.client.twisted_client import TwistedClient
 
 reactor: Any = installed
-#: The signal that ends the process.
+#: The number of the first signal that asked the process to exit. The list is empty until then.
 _ended_by: list[int] = []
 
 
 def end(number: int) -> None:
-    """End the process with this signal after the body has cleaned up. Can be called in any thread."""
+    """Cancel the running subcommand, and exit with code 128 + `number` after it has cleaned up.
+
+    `number` is a signal number. This function can be called from any thread.
+    """
     if not _ended_by:
         _ended_by.append(number)
         reactor.callFromThread(reactor.stop)
@@ -59,7 +62,7 @@ def run_in_reactor(session: Session, credentials: Credentials | None, body: Body
             pass  # a signal has stopped it already
 
     def interrupted() -> Deferred[Any] | None:
-        """Cancel the body on a signal, and wait until it has released its locks and leases."""
+        """Cancel the subcommand when a signal stops the reactor. Shutdown waits until its locks and leases are released."""
         if outcome:
             return None
         running[0].cancel()
@@ -68,7 +71,8 @@ def run_in_reactor(session: Session, credentials: Credentials | None, body: Body
     handlers = {number: signal.getsignal(number) for number in terminating_signals()}
 
     def begin() -> None:
-        # Only now, because the reactor sets its own handlers at startup. Ignored signals stay ignored, as `nohup` requires.
+        # Install the signal handlers after the reactor has started, because it installs its own at startup. Ignored signals stay
+        # ignored, as `nohup` requires.
         for number, handler in handlers.items():
             is_default = handler in (signal.SIG_DFL, signal.default_int_handler)
             signal.signal(number, _handle if is_default else handler)

@@ -46,11 +46,12 @@ from hraft.errors import BadUserFile, HraftError, printable
 
 # --- credentials ------------------------------------------------------------------------------------
 #
-# They come from files, the environment or a prompt. Other users of the machine can read the command line.
+# Passwords and tokens come from files, the environment or a prompt. They are never passed as arguments, because other users of
+# the machine can read the command line.
 
 
 def credentials_of(user: str | None, password_file: str | None, token_file: str | None) -> Credentials | None:
-    """Return the credentials for requests, or None without any. Raises BadUserFile."""
+    """Return the credentials from the options or the environment, or None if there are none. Raises BadUserFile."""
     if user is not None and token_file is not None:
         raise BadUserFile("use either --user with a password or --token-file with a token")
     if user is not None:
@@ -78,8 +79,9 @@ def _password(user: str) -> str:
 # --- session ----------------------------------------------------------------------------------------
 
 
+#: Exit codes, as `hraft --help` lists them. `NO` is a negative result, such as a missing key.
 NO, USAGE, UNAVAILABLE, UNKNOWN, REFUSED, LOST, NOT_ALLOWED = 1, 2, 3, 4, 5, 6, 7
-#: The first matching type determines the exit code.
+#: The exit code for each exception type. The first matching type wins.
 _EXIT_CODES: tuple[tuple[type[BaseException], int], ...] = (
     (ConditionFailed, NO),
     (KeyNotFound, NO),
@@ -100,10 +102,12 @@ _EXIT_CODES: tuple[tuple[type[BaseException], int], ...] = (
     (OSError, REFUSED),
 )
 
+#: The work of a subcommand: a coroutine function that takes a client.
 Body: TypeAlias = Callable[[Client], Coroutine[Any, Any, Any]]
+#: A function that creates a client and runs a `Body` with it, such as `run_blocking`.
 Runner: TypeAlias = "Callable[[Session, Credentials | None, Body], Any]"
 
-#: Advice for errors whose reason is often the command line.
+#: Advice that is appended to the messages of errors that are often caused by wrong options.
 CHECK_ENDPOINTS = "check --endpoints or HRAFT_ENDPOINTS, and whether the nodes are running"
 _CHECK_CERTIFICATES = "check --cacert, --cert and --key"
 _MAKE_ROOM = "try again later, or give the nodes room for more clients: docs/operating.md#many-programs"
@@ -113,7 +117,8 @@ _PASS_CREDENTIALS = "pass --user or --token-file"
 class Session:
     """The context of a subcommand: the global options and the output."""
 
-    #: What the client of the running body calls with: for its clock, its last node, and requests that have no method.
+    #: The request layer of the subcommand's client, set by `adopt`. Subcommands use it to read the client's clock, to find the
+    #: node that was last contacted, and to send requests for which `Client` has no method.
     caller: Caller
 
     def __init__(
@@ -137,21 +142,21 @@ class Session:
         self.user = user
         self.password_file = password_file
         self.token_file = token_file
-        #: The maximum time for the response of one node.
+        #: How long to wait for a response from one node.
         self.node_timeout_seconds = limits.CLIENT_TIMEOUT_SECONDS
-        #: Time without a response after which the command prints which node does not respond.
+        #: After waiting this long for a response, the command prints which node is unresponsive.
         self.silence_seconds = 1.0
-        #: The credentials in the requests. Set before the first request.
+        #: The credentials that are sent with each request. They are set before the first request.
         self.credentials: Credentials | None = None
 
     def set_option(self, name: str, value: Any) -> None:
-        """Set a global option that follows the subcommand."""
+        """Set a global option that was given after the subcommand, as in `hraft get a --json`."""
         setattr(self.printing if name == "is_json" else self, name, value)
 
     def run(self, body: Body, runner: Runner | None = None) -> Any:
-        """Return the result of `body(client)`. If it fails, end the process with the exit code of the error.
+        """Create a client, and return the result of `body(client)`. On an error, print it and exit with its exit code.
 
-        A body that waits for Deferreds needs the runner `hraft.cli.reactor.run_in_reactor`.
+        By default, `body` runs with blocking I/O. If it waits for Deferreds, pass `hraft.cli.reactor.run_in_reactor` as `runner`.
         """
         try:
             return self.outcome_of(body, runner or run_blocking)
@@ -167,14 +172,15 @@ class Session:
         return runner(self, credentials, body)
 
     def adopt(self, client: Client) -> None:
-        """Make `caller` that of this client. Each runner calls this before the body."""
+        """Store the client's `Caller` in `self.caller`, and turn off its log. Each runner calls this before the subcommand."""
         self.caller = client._caller
         self.caller.log.is_enabled = False
 
     def check_silence(self, caller: Caller) -> float | None:
-        """Print which node does not respond if a call has been waiting for `silence_seconds`.
+        """Print which node is unresponsive if a request has been waiting for `silence_seconds`.
 
-        Return the time in seconds until the next check, or None if the message was printed.
+        Return the seconds until the next check is due, or None if the wait has reached that limit and checks should stop. With
+        --json, nothing is printed.
         """
         waiting_since = caller.waiting_since
         waited_seconds = 0.0 if waiting_since is None else caller.driver.seconds() - waiting_since
@@ -193,14 +199,15 @@ class Session:
         sys.exit(BROKEN_PIPE)
 
     def fail(self, error: Exception, advice: str = "") -> NoReturn:
-        """Print an error, and exit with its exit code. `advice` replaces the usual one."""
+        """Print an error, and exit with its exit code. If `advice` is given, it replaces the default advice for the error."""
         code = next((code for kind, code in _EXIT_CODES if isinstance(error, kind)), USAGE)
         detail = " ".join((errors.in_words(error) if isinstance(error, OSError) else str(error)).split())
         if advice:
             detail += f"; {advice}"
         elif isinstance(error, Unavailable) and isinstance(error.__cause__, Refused) and error.__cause__.code in FULL_NODE_CODES:
             detail += f"; {_MAKE_ROOM}"
-        elif isinstance(error, (Unavailable, BadResponse)) and "503 split brain: " not in detail:  # That has its own advice.
+        # The message of a split-brain error already contains advice, so none is added to it.
+        elif isinstance(error, (Unavailable, BadResponse)) and "503 split brain: " not in detail:
             detail += f"; {_CHECK_CERTIFICATES if 'certificate' in detail else CHECK_ENDPOINTS}"
         elif isinstance(error, LoginNeeded) and self.credentials is None:
             detail = f"authentication required: {_PASS_CREDENTIALS}"
@@ -218,7 +225,7 @@ class Session:
 
 
 def run_blocking(session: Session, credentials: Credentials | None, body: Body) -> Any:
-    """Return the result of `body(client)`, or raise its exception. Needs neither a reactor nor an event loop."""
+    """Run `body(client)` with blocking I/O and no event loop. Return its result, or raise its exception."""
     driver = BlockingDriver(TlsFiles(session.cacert, session.cert, session.key))
     client = Client(
         driver,
@@ -243,7 +250,8 @@ def run_blocking(session: Session, credentials: Credentials | None, body: Body) 
             run(client.close())
             raise
         finally:
-            # At a signal the client is not closed, because that waits for a response. Its session expires.
+            # A signal raises SystemExit, which skips both calls of `client.close()`. That is intended, because closing waits for
+            # a node's response. The client's session in the cluster expires by itself.
             is_done.set()
         run(client.close())
     return result
@@ -251,7 +259,10 @@ def run_blocking(session: Session, credentials: Credentials | None, body: Body) 
 
 @contextmanager
 def _ending_at_signals() -> Iterator[None]:
-    """End the process with exit code 128 + N at signal N, after the `finally` blocks. A second signal ends it at once."""
+    """Turn a terminating signal N into `sys.exit(128 + N)` within the `with` block, so that `finally` blocks run.
+
+    A second signal kills the process at once.
+    """
     handlers = {number: signal.getsignal(number) for number in terminating_signals()}
 
     def end(number: int, _: object) -> NoReturn:
@@ -275,7 +286,7 @@ def terminating_signals() -> list[int]:
     others = ("KILL", "STOP", "TSTP", "TTIN", "TTOU", "CONT", "CHLD", "URG", "WINCH", "INFO", "PIPE")
     defects = ("SEGV", "BUS", "FPE", "ILL", "ABRT", "TRAP", "SYS", "EMT")
     excluded = {getattr(signal, f"SIG{name}", None) for name in (*others, *defects)}
-    # getsignal() is None for a handler that Python has not set.
+    # Skip signals whose handler was installed outside Python, for which `getsignal()` returns None.
     return [number for number in signal.valid_signals() - excluded if signal.getsignal(number) is not None]
 
 
@@ -291,7 +302,10 @@ def bytes_of(text: str) -> bytes:
 
 
 def offline(function: Callable[..., None]) -> Callable[..., None]:
-    """Wrap a subcommand, and report an unusable directory as one line on stderr with an exit code."""
+    """Decorate a subcommand that works on local files, so that its errors become one line on stderr and an exit code.
+
+    An unusable data directory is such an error.
+    """
 
     @wraps(function)
     def guarded(session: Session, *arguments: Any, **options: Any) -> None:
@@ -306,7 +320,7 @@ def offline(function: Callable[..., None]) -> Callable[..., None]:
 
 
 async def is_without_leader(client: Client, session: Session) -> bool:
-    """Return whether one of the endpoints responds, and none of them knows a leader."""
+    """Return whether at least one endpoint responds, and no responding node reports a leader."""
     views = [view for url in listed_urls(session) if (view := await view_at(client, url)) is not None]
     return bool(views) and all(view.leader_id is None for view in views)
 

@@ -1,4 +1,7 @@
-"""Sets or deletes more keys than fit into one transaction: checks them first, and reports how far it came."""
+"""Sets or deletes more keys than fit into one transaction.
+
+Sizes and permissions are checked before the first write. If a command fails midway, it reports how many keys are done.
+"""
 
 from __future__ import annotations
 
@@ -21,11 +24,13 @@ from hraft.client.transactions import Compare, Comparison, Delete, Get, Put, Txn
 from hraft.client.wire.encoding import transaction_document
 from hraft.kv.ranges import prefix_end
 
-#: Keys in one transaction, which compares the value and the lease of each.
+#: The most keys in one batch. A batch is one transaction, with two comparisons for each key: its value and its lease.
 _KEYS_COUNT: Final = limits.TRANSACTION_OPERATIONS_COUNT // 2
-#: Keys and values in one transaction. It has each of them up to three times, and JSON can need six bytes for one.
+#: The most bytes of keys and values in one batch. It is far below the request size limit, because the transaction contains each
+#: key or value up to three times, and JSON can need six bytes to escape one byte.
 _BATCH_BYTES: Final = 120 * 1024
-#: Keys in one deletion. The rest of the limit is for keys that other clients add to the part at the same time.
+#: The most keys that `delete_in_parts` selects for one range deletion. It is a fifth of the node's limit, which leaves room for
+#: keys that other clients add to the range in the meantime.
 _PART_KEYS_COUNT: Final = limits.DELETE_KEYS_COUNT // 5
 
 #: Called with the revision of each request that has changed a key.
@@ -37,7 +42,10 @@ class PartlyWritten(OutcomeUnknown):
 
 
 class Tally:
-    """How far a command has come. `pending_count` is the number of keys in the request that has no response yet."""
+    """Counts the progress of a bulk write or deletion, for the message after a failure.
+
+    `done_count` is the number of finished keys. `pending_count` is the number of keys in the request that is still in flight.
+    """
 
     def __init__(self, keys_count: int, verb: str, participle: str) -> None:
         self.done_count = self.pending_count = 0
@@ -57,7 +65,11 @@ class Tally:
 
 @contextmanager
 def reporting(session: Session, keys_count: int, verb: str = "write", participle: str = "written") -> Iterator[Tally]:
-    """Turn errors into PartlyWritten if a key may have changed. At a signal, print how far the block has come."""
+    """Yield a `Tally` in which the block counts its progress, and report that progress if the block is interrupted.
+
+    An error becomes PartlyWritten if any key may have changed, and otherwise propagates unchanged. After a signal, the progress
+    is printed to stderr.
+    """
     tally = Tally(keys_count, verb, participle)
     try:
         yield tally
@@ -90,10 +102,13 @@ def check_sizes(puts: Sequence[Put]) -> None:
 
 
 async def write_keys(session: Session, client: Client, puts: Sequence[Put], warn: Warn, on_change: OnChange) -> int:
-    """Set the keys that do not have their value and lease yet, at one revision if they fit into one, and return their number.
+    """Write the keys whose stored value or lease differs from `puts`, and return how many were written.
 
-    Each key must occur once, and pass `check_sizes`. Raises PartlyWritten if a key may have changed before an error, and
-    otherwise the error itself. At a signal, the number of written keys is printed.
+    The changes share one revision if they fit into one transaction. Each key must occur only once in `puts`, and must have passed
+    `check_sizes`.
+
+    An error is raised as PartlyWritten if any key may have changed before it, and is otherwise raised unchanged. After a signal,
+    the number of written keys is printed.
     """
     with reporting(session, len(puts)) as tally:
         await check_permissions(session, client, puts)
@@ -110,7 +125,11 @@ async def write_keys(session: Session, client: Client, puts: Sequence[Put], warn
 
 
 async def _without_first_unchanged(session: Session, client: Client, puts: Sequence[Put]) -> list[Put]:
-    """Leave out unchanged keys until the others are too many for one transaction. Writing in parts compares the rest anyway."""
+    """Compare `puts` with the store from the start, and return them without the keys that were found unchanged.
+
+    The comparison stops once the changed keys no longer fit into one transaction. The remaining puts are returned unchecked,
+    because `write_in_parts` compares them anyway.
+    """
     changed: list[Put] = []
     compared_count = 0
     with progress(session.printing, "comparing", len(puts)) as advance:
@@ -140,7 +159,10 @@ async def write_in_parts(
     warn: Warn,
     on_change: OnChange,
 ) -> tuple[int, int]:
-    """Set the keys that differ, and then delete those of `deletions` that do not expire. Return the numbers of both."""
+    """Write the `puts` that differ from the store, and then delete the `deletions`, in as many transactions as needed.
+
+    A key with a lease is not deleted. Return the number of written keys and the number of deleted keys.
+    """
     parts = list(batches(puts))
     if len(parts) + len(deletions) > 1:
         warn("the changes do not fit into one transaction, so programs can see a part of them until the import has ended")
@@ -164,22 +186,29 @@ async def write_in_parts(
 
 
 async def write_batch(client: Client, batch: list[Put], on_change: OnChange = lambda _: None) -> int:
-    """Set those keys of one of the `batches` that differ, at one revision. Return their number."""
+    """Write the keys of a batch (see `batches`) that differ from the store, at one revision. Return their number."""
     return sum(change is not None for change in await _compare(client, batch, on_change))
 
 
 async def delete_in_parts(session: Session, client: Client, prefix: bytes) -> tuple[int, int]:
-    """Delete the keys with a prefix in one pass, and return their number and the last revision. Raises like `write_keys`."""
+    """Delete all keys with a prefix, page by page in a single pass.
+
+    Return the number of deleted keys and the last revision. An error is raised as PartlyWritten if any key may have been deleted
+    before it.
+    """
     page = await client.get_many(prefix, limit=_PART_KEYS_COUNT, keys_only=True)
     revision = page.revision
     with reporting(session, page.count, "delete", "deleted") as tally:
-        # Fails unless the user may delete the whole prefix. A node also checks the branch that it does not execute.
+        # Check first that the user may delete the whole prefix. This transaction deletes nothing, because its `otherwise` branch
+        # never runs, but the node checks the permissions for both branches.
         await client.txn(otherwise=[Delete(prefix, is_prefix=True, all_keys=not prefix)])
         with progress(session.printing, "deleting", page.count) as advance:
             while page.pairs:
                 tally.pending_count = len(page.pairs)
                 last = page.pairs[-1].key
-                end = last + b"\0" if len(last) < limits.KEY_BYTES else prefix_end(last)  # An end has the limit of a key.
+                # The range end is exclusive, and may be no longer than a key. So a key of maximum length cannot take another NUL
+                # byte.
+                end = last + b"\0" if len(last) < limits.KEY_BYTES else prefix_end(last)
                 result = await client.delete_range(page.pairs[0].key, end)
                 revision = result.revision
                 tally.add(result.deleted_count)
@@ -191,7 +220,10 @@ async def delete_in_parts(session: Session, client: Client, prefix: bytes) -> tu
 
 
 async def changes_of(session: Session, client: Client, puts: Sequence[Put]) -> list[tuple[str, Put]]:
-    """Return what `write_keys` would set, each with "new" or "changed". Raises Forbidden like it."""
+    """Return the puts that `write_keys` would execute, each labelled "new" or "changed". Nothing is written.
+
+    Raises Forbidden if the user may not write all keys.
+    """
     await check_permissions(session, client, puts)
     changes: list[tuple[str, Put]] = []
     with progress(session.printing, "comparing", len(puts)) as advance:
@@ -213,7 +245,11 @@ async def first_with_value(client: Client, keys: Sequence[bytes]) -> bytes | Non
 
 
 async def check_permissions(session: Session, client: Client, puts: Sequence[Put]) -> None:
-    """Raise Forbidden unless the user may write all keys. A node also checks the branch that it does not execute."""
+    """Raise Forbidden unless the user may write all keys.
+
+    Nothing is written: the puts are sent in a transaction's `otherwise` branch, which never runs, but the node checks the
+    permissions for both branches.
+    """
     if session.credentials is None and session.cert is None:
         return
     with progress(session.printing, "checking", len(puts)) as advance:
@@ -228,7 +264,7 @@ def _size_bytes(put: Put) -> int:
 
 
 def batches(puts: Sequence[Put]) -> Iterator[list[Put]]:
-    """Return the keys for each request. A large value is alone."""
+    """Split `puts` into batches that each fit into one request. A key with a large value gets a batch of its own."""
     batch: list[Put] = []
     size_bytes = 0
     for put in puts:
@@ -242,7 +278,10 @@ def batches(puts: Sequence[Put]) -> Iterator[list[Put]]:
 
 
 async def _compare(client: Client, batch: list[Put], on_change: OnChange | None = None) -> list[str | None]:
-    """Return "new", "changed" or None for each key. With `on_change`, set those that differ; new ones may count as changed."""
+    """Compare a batch with the store, and return "new", "changed" or None (unchanged) for each key.
+
+    If `on_change` is given, also write the keys that differ. In that case, a new key may be reported as "changed".
+    """
     if _size_bytes(batch[0]) > _BATCH_BYTES:
         [put] = batch
         present = await client.get(put.key)

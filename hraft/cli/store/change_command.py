@@ -1,4 +1,8 @@
-"""`hraft watch KEY -- COMMAND`: runs a command for the changes of a mirror, as a service that outlasts outages and restores."""
+"""Implements `hraft watch KEY -- COMMAND`, which runs COMMAND for each change of the watched keys.
+
+It is meant to run as a service. So it follows the keys with a mirror (the client's local copy of a prefix), which survives
+cluster outages and restores from a backup.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,7 @@ from hraft.client.errors import Forbidden, LoginNeeded
 from hraft.client.results import Change, Event
 
 _VARIABLES = _KEY, _VALUE, _TYPE, _REVISION = tuple(f"HRAFT_CHANGE_{name}" for name in ("KEY", "VALUE", "TYPE", "REVISION"))
-#: On Windows, Ctrl-C does not interrupt a wait for a thread.
+#: The main thread wakes up at this interval, because on Windows, Ctrl-C does not interrupt a wait for another thread.
 _WAKE_SECONDS = 1.0
 
 
@@ -33,11 +37,16 @@ def run_for_changes(
     changes_limit: int | None,
     is_reload: bool,
 ) -> int:
-    """Run the command for the changes of the key or the prefix. After `changes_limit` of them, return the exit code."""
+    """Run `command` for each change of `key`, or of the keys with `prefix`.
+
+    Return after `changes_limit` revisions, or never if it is None. The result is the exit code of the last failed run, or 0.
+    """
     processes.check_program(command)
     if key == b"":
         raise click.UsageError("KEY must not be empty; to watch all keys, pass --prefix ''")
-    session.silence_seconds = TIMEOUT_MAX / 2  # Never: the log of the client reports outages, and not only the first one.
+    # Turn off the session's message about an unresponsive node, which is printed only once. The client's log is printed instead,
+    # and reports every outage.
+    session.silence_seconds = TIMEOUT_MAX / 2
     runs = ChangeCommand(command, changes_limit, is_reload)
 
     def changed(change: Change) -> None:
@@ -49,12 +58,13 @@ def run_for_changes(
             if is_reload:
                 runs.reload()
             while not runs.wait_for_limit(_WAKE_SECONDS):
-                # A mirror would try again for ever, although the file with the credentials has no better ones.
+                # Exit if the cluster rejects the credentials. The mirror would retry for ever, although it has found no better
+                # credentials in the password or token file.
                 if isinstance(refusal := mirror._slot.follower.refusal, (LoginNeeded, Forbidden)):
                     raise refusal
 
     async def replay(client: Client) -> None:
-        # A mirror cannot begin in the past.
+        # --since uses a plain watch, because a mirror cannot start at a past revision.
         async with client.watch(key, prefix=prefix, since=since, reconnect_timeout_seconds=math.inf) as changes:
             async for change in changes:
                 changed(change)
@@ -77,26 +87,27 @@ def run_for_changes(
 
 
 class _Complaints(logging.Handler):
-    """Prints the log of the client like the other messages of the command."""
+    """Prints the client library's log records to stderr, in the same format as the other messages of `hraft`."""
 
     def emit(self, record: logging.LogRecord) -> None:
         complain(f"hraft: {record.getMessage()}")
 
 
 class ChangeCommand:
-    """Runs the command in a thread, for one change after the other.
+    """Runs the user's command from a background thread, for one change at a time.
 
-    A key that changes again before its turn has one run, with its last value. So there is never more waiting than one event for
-    each key, however long a run takes. With `is_reload`, one run stands for all changes before it.
+    If a key changes again while its run is still queued, the command runs only once, with the latest value. So the queue holds at
+    most one event for each key, however long a run takes. With `is_reload`, one run covers all changes that arrived before it
+    started.
     """
 
     def __init__(self, command: tuple[str, ...], changes_limit: int | None = None, is_reload: bool = False) -> None:
-        #: That of the last run that has failed, as a shell returns it.
+        #: The exit code of the last failed run, as a shell would report it, or 0 if no run has failed.
         self.exit_code = 0
         self._command = command
         self._changes_left = math.inf if changes_limit is None else changes_limit
         self._is_reload = is_reload
-        #: The next runs by key. None is the run of `reload`.
+        #: The queued runs, oldest first: the latest event of each key. `reload` queues its run as the entry `None: None`.
         self._waiting: dict[bytes | None, Event | None] = {}
         self._is_finished = self._is_stopped = False
         self._changed = Condition()
@@ -105,7 +116,7 @@ class ChangeCommand:
         self._thread.start()
 
     def add(self, events: Sequence[Event]) -> None:
-        """Run the command for the events of one revision when it is their turn, unless the limit of changes is reached."""
+        """Queue runs for the events of one revision. Do nothing if `changes_limit` revisions have been queued already."""
         with self._changed:
             if not events or not self._changes_left:
                 return
@@ -119,18 +130,18 @@ class ChangeCommand:
             self._changed.notify_all()
 
     def reload(self) -> None:
-        """Run the command without a change, unless such a run is waiting already."""
+        """Queue a run of the command that gets no details of a change, unless such a run is already queued."""
         with self._changed:
             self._waiting[None] = None
             self._changed.notify_all()
 
     def wait_for_limit(self, timeout_seconds: float) -> bool:
-        """Return whether the limit of changes is reached within this time."""
+        """Wait until `changes_limit` revisions have been queued. Return False if the timeout expires first."""
         with self._changed:
             return self._changed.wait_for(lambda: not self._changes_left, timeout_seconds)
 
     def finish(self) -> int:
-        """Wait for the runs of all changes, and return `exit_code`."""
+        """Wait until all queued runs have finished, and return `exit_code`."""
         with self._changed:
             self._is_finished = True
             self._changed.notify_all()
@@ -138,7 +149,7 @@ class ChangeCommand:
         return self.exit_code
 
     def stop(self) -> None:
-        """End the command and its child processes if it is running, and run it for no other change."""
+        """Terminate the command and its child processes if it is running, and start no further runs."""
         with self._changed:
             self._is_stopped = True
             self._changed.notify_all()
@@ -161,13 +172,17 @@ class ChangeCommand:
                     self.exit_code = 127
                     complain(f"hraft: the command was not run{cause}: {error}")
                     continue
-            self._process.communicate(value)  # Without the lock, so that `stop` can end it.
+            # Wait for the process without holding the lock, so that `stop` can take the lock and terminate the process.
+            self._process.communicate(value)
             if self._process.returncode and not self._is_stopped:
                 self.exit_code = processes.shell_code(self._process.returncode)
                 complain(f"hraft: the command has failed{cause} with exit code {self.exit_code}")
 
     def _begin(self, event: Event | None, value: bytes) -> subprocess.Popen[bytes]:
-        """Start the command. Raises OSError, and ValueError if the key cannot be in the environment."""
+        """Start the command, with the event in its environment variables.
+
+        Raises OSError if it cannot be started, and ValueError if the key cannot be stored in an environment variable.
+        """
         if event is None:
             return self._start({})
         variables = {
@@ -180,7 +195,9 @@ class ChangeCommand:
         try:
             return self._start({**variables, _VALUE: os.fsdecode(value)})
         except (OSError, ValueError) as error:
-            started = self._start(variables)  # Raises the error again if the value is not its reason.
+            # The value may be too large for the environment, or contain NUL bytes, so retry without it. If the error had another
+            # cause, this call raises it again.
+            started = self._start(variables)
             complain(f"hraft: the value of {shown(event.key)} is only on stdin, and not in {_VALUE}: {error}")
             return started
 

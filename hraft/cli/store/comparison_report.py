@@ -1,4 +1,7 @@
-"""Words the result of a `FileComparison` for `hraft import --model`. No message contains a value, because it may be a secret."""
+"""Turns a `FileComparison` into the errors and warnings of `hraft import --model`.
+
+No message contains a value, because values may be secrets.
+"""
 
 from __future__ import annotations
 
@@ -22,9 +25,12 @@ WAY_OUT: Final = (
 
 
 class ComparisonReport:
-    """`values` are the keys of the file, `parsed` is its document, and `document` is what a mirror makes of these keys.
+    """Builds the messages about settings that differ between an imported file and the keys that are written for it.
 
-    The names in `values` are without the prefix. The keys in results have the prefix.
+    `values` holds the file's keys and values. `parsed` is the parsed file. `document` is the input that a mirror builds for the
+    model from these keys.
+
+    The key names in `values` lack the prefix. The keys that the methods return include it.
     """
 
     def __init__(
@@ -47,12 +53,16 @@ class ComparisonReport:
         return reasons
 
     def changed_inputs(self) -> dict[str, str]:
-        """Return for each key that may have caused an error how its input differs from the file."""
+        """Map each key that may have caused an error to a description of how its stored value differs from the file."""
         causes = (cause for causes in self._comparison.wrong.values() for cause in causes)
         return {self._key(cause.path): self._inputs(cause) for cause in causes}
 
     def warnings(self, doubts: Mapping[str, str], from_defaults: Collection[str]) -> Iterator[tuple[str, str]]:
-        """Return the documented differences that have an effect, each with its key. `doubts` are those of the reader."""
+        """Yield (key, warning) for each documented difference between the file and the store that may affect the settings.
+
+        `doubts` maps each key whose type is ambiguous to the explanation from `SettingsReader`. `from_defaults` lists the keys
+        that are missing from the file and take their value from a model's default instance.
+        """
         comparison = self._comparison
         documented = {
             **{self._prefix + name: _IS_FROM_DEFAULT for name in from_defaults},
@@ -62,7 +72,8 @@ class ComparisonReport:
         paths = {key: tuple(key.removeprefix(self._prefix).split("/")) for key in documented}
         causes = Places(paths.values())
         differing = [_split(path) for path in comparison.differing - comparison.wrong.keys()]
-        # A field that a validator computes can depend on any other field.
+        # A differing field that overlaps no documented difference was computed by a validator. Any other field may be its cause,
+        # so in that case all documented differences are reported.
         has_computed_field = any(not causes.overlapping(path) for path in differing)
         changed, varying = Places(differing), Places(map(_split, comparison.varying))
         for key, text in documented.items():
@@ -82,12 +93,15 @@ class ComparisonReport:
         return f"the model gets {cause.change}{' for a part of its JSON' if is_in_json else ''}"
 
     def _key(self, path: Path) -> str:
-        """Return the key that contains a place, or else the key that the place would have."""
+        """Return the file's key whose value contains `path`. If there is none, return the key that `path` would have."""
         names = ("/".join(path[:length]) for length in range(len(path), 0, -1))
         return self._prefix + next((name for name in names if name in self._values), "/".join(path))
 
     def _field(self, path: Path) -> str:
-        """Return a place in an instance without the names that a validator has made, which may be parts of a secret."""
+        """Return `path` as a key for a message, cut off before the first name that a validator has generated.
+
+        A validator may build such names from parts of a secret value.
+        """
         length = 0
         while length < len(path) and (
             folder_of(path[:length]) in self._document.models or value_at(self._parsed, path[: length + 1]) is not MISSING
@@ -96,7 +110,7 @@ class ComparisonReport:
         return self._prefix + "/".join(path[:length])
 
     def reordered(self) -> list[str]:
-        """Return the tables whose entries the program gets in another order."""
+        """Return the keys of the mappings whose entries the application gets in a different order than the file has."""
         return [self._field(path) for path in self._comparison.reordered]
 
 
@@ -110,5 +124,5 @@ def order_warning(tables: Iterable[str]) -> str:
 
 
 def _split(path: Path) -> Path:
-    """Return a path as the parts of its key. The name of an entry can have slashes."""
+    """Split the names in a path at slashes, as in the path's key. The name of a mapping entry can contain slashes."""
     return tuple(part for name in path for part in name.split("/"))

@@ -17,12 +17,13 @@ from hraft.client.drivers.tls import TlsFiles
 from hraft.errors import BadAddress, HraftError
 from hraft.net.addresses import check_not_only_port
 
-#: Keys in one response of etcd. Each can have 1.5 MiB.
+#: The most keys to request from etcd in one page. It is small, because each key with its value can be 1.5 MiB.
 _PAGE_KEYS_COUNT: Final = 100
-#: After a response with less than this, the next one may have more keys again.
+#: If the values of a page total less than this, the page size doubles, up to `_PAGE_KEYS_COUNT`. This undoes the halving after a
+#: page that was too large.
 _SMALL_PAGE_BYTES: Final = 1024 * 1024
 _TIMEOUT_SECONDS: Final = 30.0
-#: What to do, by a part of the error of etcd.
+#: Maps a substring of an etcd error message to the advice that is appended to the message.
 _ADVICE: Final = {
     "404 page not found": "start etcd with its JSON gateway: `enable-grpc-gateway: true` in its --config-file",
     "CommonName": "pass an --etcd-cert without a common name, and log in with ETCDCTL_USER=name:password",
@@ -35,7 +36,7 @@ T = TypeVar("T")
 
 
 class Pair(msgspec.Struct, frozen=True, gc=False):
-    """A key of etcd. The lease is 0 if it has none."""
+    """An etcd key with its value. `lease` is 0 if the key has no lease."""
 
     key: bytes
     create_revision: int
@@ -44,7 +45,10 @@ class Pair(msgspec.Struct, frozen=True, gc=False):
 
 
 class Contents(msgspec.Struct, frozen=True):
-    """The keys of etcd at a revision in the order of their creation, and the time to live of each lease by its id."""
+    """A snapshot of etcd at `revision`.
+
+    `pairs` holds the keys in the order of their creation. `ttls_seconds` maps each lease id to the lease's time to live.
+    """
 
     revision: int
     pairs: list[Pair]
@@ -64,7 +68,7 @@ class _Page(msgspec.Struct):
 
 class _Lease(msgspec.Struct):
     id: int = msgspec.field(name="ID", default=0)
-    #: Rounded down, and -1 if the lease has ended.
+    #: The lease's remaining time, rounded down to seconds. It is -1 if the lease has expired or was revoked.
     remaining_seconds: int = msgspec.field(name="TTL", default=0)
     ttl_seconds: int = msgspec.field(name="grantedTTL", default=0)
 
@@ -114,15 +118,16 @@ def _is_loopback(host: str) -> bool:
 
 
 def driver_for(url: str, cacert: str | None, cert: str | None, key: str | None) -> BlockingDriver:
-    """Return a driver, which uses no proxy and follows no redirect. Raises CertificateUnusable."""
+    """Return an HTTP driver for requests to etcd. It uses no proxy and follows no redirects. Raises CertificateUnusable."""
     if not url.startswith("https:"):
         cacert = cert = None
-    # The certificate file may contain its key. HRAFT_CACERT, HRAFT_CERT and HRAFT_KEY are for the other cluster.
+    # Without `key`, the private key is read from the certificate file. The environment is ignored, because HRAFT_CACERT,
+    # HRAFT_CERT and HRAFT_KEY are meant for the hraft cluster, not for etcd.
     return BlockingDriver(TlsFiles(cacert, cert, cert and (key or cert), environment={}))
 
 
 class Etcd:
-    """A running etcd. `login` is a name and a password. All errors are HraftErrors."""
+    """A client that reads from a running etcd. `login` is (user name, password) or None. All errors are HraftErrors."""
 
     def __init__(self, driver: BlockingDriver, url: str, login: tuple[str, str] | None) -> None:
         self._driver = driver
@@ -131,7 +136,7 @@ class Etcd:
         self._token: str | None = None
 
     async def contents(self, printing: Printing) -> Contents:
-        """Return all keys as they are at one moment, and all leases. Keys whose lease has ended since then are left out."""
+        """Return all keys at one revision, and all leases. Keys whose lease has ended since that revision are left out."""
         first = await self._first_page()
         revision, start, limit, has_more = first.header.revision, b"\0", _PAGE_KEYS_COUNT, True
         pairs: list[Pair] = []
@@ -140,7 +145,8 @@ class Etcd:
                 try:
                     page = await self._ask("kv/range", _Page, key=start, range_end=b"\0", limit=limit, revision=revision)
                 except _Rejected as error:
-                    if limit == 1 or "larger than max" not in str(error):  # Older gateways pass on only 4 MiB.
+                    # Older etcd gateways reject responses above 4 MiB. After that error, retry with half as many keys.
+                    if limit == 1 or "larger than max" not in str(error):
                         raise
                     limit //= 2
                     continue
@@ -162,14 +168,17 @@ class Etcd:
         return Contents(revision, sorted(living, key=lambda pair: pair.create_revision), ttls_seconds)
 
     async def revision(self) -> int:
-        """Return the present revision."""
+        """Return etcd's current revision."""
         return (await self._first_page()).header.revision
 
     async def _first_page(self) -> _Page:
         return await self._ask("kv/range", _Page, key=b"\0", range_end=b"\0", count_only=True)
 
     async def _ask(self, call: str, kind: type[T], **members: Any) -> T:
-        """Return the response to a call. Log in first, and again when the token has expired."""
+        """Send a request to etcd, and return the response decoded as `kind`.
+
+        If there are credentials, log in before the first request, and again when the auth token has expired.
+        """
         if self._token is not None:
             try:
                 return await self._send(call, kind, members)
@@ -205,6 +214,7 @@ class Etcd:
             advice = "".join(f"; {advice}" for part, advice in _ADVICE.items() if part in text)
             raise _Rejected(f"{self._url} rejected {call}: {text}{advice}")
         try:
-            return msgspec.json.decode(body, type=kind, strict=False)  # Numbers are sent as text.
+            # `strict=False` is needed because etcd sends numbers as JSON strings.
+            return msgspec.json.decode(body, type=kind, strict=False)
         except msgspec.DecodeError as error:
             raise HraftError(f"the response of {self._url} to {call} is not that of etcd: {error}") from error

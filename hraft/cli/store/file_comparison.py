@@ -1,11 +1,14 @@
-"""Checks that a mirror of a file's keys gets the settings that the model's library builds from the file itself.
+"""Checks that an imported file gives an application the same settings as loading the file directly would.
 
-A key holds only bytes, so a mirror converts each value by the annotation of its field. A validator can depend on the type or the
-order that its input has in the file, and no annotation shows that. So the import builds both instances, and compares them.
+An application reads its settings through a mirror, which builds an instance of a settings class (the model) from the keys. A key
+holds only bytes, so the mirror converts each value according to its field's annotation. But a validator can depend on the type or
+the order that its input has in the file, and no annotation shows that. So the import builds two instances and compares them: one
+from the keys, and one from the file with the model's library (such as pydantic or msgspec).
 
-The manual documents some differences, such as `false` in a field `bool | str`, and these get only a warning. Validators may
-compute other fields from such a value. To tell these consequences from other differences, the library gets the file once more,
-with the documented differences applied. Each difference that remains is an error.
+Some differences are documented in the manual, such as `false` in a `bool | str` field, and these cause only a warning. Validators
+may compute other fields from such a value, which then differ too. To tell these follow-on differences from real ones, a third
+instance is built from the file with the documented differences applied. Each difference between that instance and the one from
+the keys is an error.
 """
 
 from __future__ import annotations
@@ -22,7 +25,8 @@ from hraft.client.mirrors.settings.documents import Document
 from hraft.client.mirrors.settings.models import MISSING, convert, fields_of, is_pydantic, is_same
 from hraft.client.mirrors.settings.paths import Path, field_at, folder_of, path_of, value_at
 
-#: A difference counts only if so many further instances confirm it. A random default with few values can be equal by chance.
+#: How often both settings instances are rebuilt to confirm that a difference is not random. Once is not enough, because a random
+#: default with few possible values can repeat by chance.
 _CONFIRMATIONS_COUNT = 8
 _IS_NOT_BASE64 = "it is read as the bytes themselves; msgspec alone would decode it as base64"
 _KEEPS_DIGITS = "it keeps its digits as they are written; a parser of the file would round them to a float"
@@ -30,36 +34,37 @@ _IS_TIMESTAMP = "the model gets the date or time as a string; a YAML library wou
 
 
 class ChangedInput(NamedTuple):
-    """A place where the model gets another input from the store than from the file."""
+    """A path at which the settings model gets a different input from the store than from the file."""
 
     path: Path
-    #: What the model gets, in words, such as "int from the file, but str from the store".
+    #: A description of the difference for messages, such as "int from the file, but str from the store".
     change: str
     stored: object = None
 
 
 @dataclass
 class FileComparison:
-    """How the instance from the keys differs from the instance from the file. Paths are without the prefix."""
+    """The differences between the settings built from the keys and those built from the file. Paths lack the key prefix."""
 
-    #: False if the model refuses the keys. Then only `wrong` has content.
+    #: False if the keys fail validation, so that no instances could be compared. Then only `wrong` and `documented` are filled.
     has_instances: bool
-    #: The places of all differences in value, including the documented ones.
+    #: The paths of all values that differ, including the differences that the manual documents.
     differing: set[Path] = field(default_factory=set)
-    #: The differences that are errors, each with the inputs that may have caused it.
+    #: The paths of the differences that are errors, each with the changed inputs that may have caused it.
     wrong: dict[Path, list[ChangedInput]] = field(default_factory=dict)
-    #: The mappings that have their entries in another order.
+    #: The paths of the mappings whose entries are in a different order in the two instances.
     reordered: set[Path] = field(default_factory=set)
-    #: The places that have another value in each instance, such as the current time.
+    #: The paths whose value changes each time an instance is built, such as the current time.
     varying: set[Path] = field(default_factory=set)
-    #: The keys with a documented difference that the reader of the keys cannot know, each with an explanation.
+    #: Maps keys to the explanation of a difference that the manual documents. These are the differences that only the file
+    #: reveals, so `SettingsReader`, which sees only the keys, cannot report them.
     documented: dict[str, str] = field(default_factory=dict)
-    #: Changed inputs whose effect is unknown, because their field has another value in each instance.
+    #: Changed inputs whose effect is unknown, because their field's value changes each time an instance is built.
     uncompared: list[ChangedInput] = field(default_factory=list)
 
 
 class Places:
-    """A set of paths that finds its members above, at and below another path."""
+    """A set of paths that can look up which of its members are ancestors or descendants of a given path, or equal to it."""
 
     def __init__(self, paths: Iterable[Path]) -> None:
         self._paths = dict.fromkeys(paths)
@@ -81,16 +86,20 @@ class Places:
 def compare(
     model: Any, parsed: Mapping[str, object], conversion: Conversion, doubts: Collection[str], timestamps: Collection[str]
 ) -> FileComparison | None:
-    """Compare a parsed file with the conversion of its keys. Return None if the library cannot build the file by itself.
+    """Compare the settings built from a parsed file with the settings that `conversion` has built from the file's keys.
 
-    `doubts` are the keys whose text cannot tell its type, and `timestamps` are the keys with an unquoted date of YAML.
+    Return None if the model's library cannot build an instance directly from the file.
+
+    `doubts` lists the keys whose type cannot be inferred from their stored text. `timestamps` lists the keys that are an unquoted
+    date or time in a YAML file.
     """
     document = conversion.document
     if _has_flat_names(parsed, document):
         return None
     file: object = parsed
     of_file = _instance(model, file)
-    if of_file is MISSING and timestamps:  # The date is meant as a string.
+    # The model may expect a string where YAML has parsed an unquoted date. Retry with the stored text of the dates.
+    if of_file is MISSING and timestamps:
         file = _with_stored_values(parsed, document, timestamps)
         of_file = _instance(model, file)
     if of_file is MISSING:
@@ -122,7 +131,10 @@ def compare(
 
 
 def reordered_mappings(parsed: Mapping[str, object], document: Document) -> list[Path]:
-    """Return the mappings of a file whose entries the model gets in another order. This needs no instance."""
+    """Return the paths of the mappings whose entries are in a different order in `document` than in the parsed file.
+
+    Only the model's inputs are compared, so this works even if no instance of the model can be built.
+    """
     found = []
     tables: list[tuple[Path, object, object]] = [((), parsed, document.content)]
     for path, table, stored in tables:
@@ -135,15 +147,18 @@ def reordered_mappings(parsed: Mapping[str, object], document: Document) -> list
 
 
 def _instance(model: Any, document: object) -> object:
-    """Return what the library builds from a document, or MISSING if it refuses the document."""
+    """Build an instance of `model` from a document, or return MISSING if validation fails."""
     try:
         return convert(model, document)
-    except Exception:  # The checks of a model may raise anything.
+    except Exception:  # A model's validators can raise any exception.
         return MISSING
 
 
 def _has_flat_names(parsed: Mapping[str, object], document: Document) -> bool:
-    """Return whether the file has a name such as `db/host` in a model, as an export does. The library would ignore that name."""
+    """Return whether the file sets a nested field with a flat name such as `db/host`, as `hraft export` writes it.
+
+    The model's library would ignore such a name, so an instance built from the file would be useless for a comparison.
+    """
     for folder, model in document.models.items():
         table = value_at(parsed, path_of(folder))
         declared = {name for field in fields_of(model) for name in field.names}
@@ -155,7 +170,11 @@ def _has_flat_names(parsed: Mapping[str, object], document: Document) -> bool:
 def _confirmed_differences(
     model: Any, parsed: object, of_file: object, conversion: Conversion
 ) -> tuple[dict[Path, Difference], set[Path]]:
-    """Return how an instance differs from that of the keys, and the places that differ each time, such as the current time."""
+    """Compare `of_file`, the instance built from `parsed`, with the instance built from the keys.
+
+    Return the differences by path, and the set of paths whose value changes each time an instance is built, such as the current
+    time. These varying paths are found by rebuilding both instances, and are left out of the differences.
+    """
     found = differences(of_file, conversion.instance, parsed)
     varying: set[Path] = set()
     for _ in range(_CONFIRMATIONS_COUNT):
@@ -175,10 +194,10 @@ def _is_same_decimal(one: object, other: object, path: Path) -> bool:
 
 
 def _with_causes(paths: Iterable[Path], inputs: Places) -> Iterator[tuple[Path, list[Path]]]:
-    """Return differing places with their changed inputs.
+    """Yield each of the differing `paths` together with the paths of the changed inputs that may have caused it.
 
-    A field that a validator computes has no input of its own. It gets the changed inputs of the innermost table that has any,
-    and only the first such field of each table is returned.
+    A field that a validator computes has no input of its own. Its causes are all changed inputs of the innermost enclosing table
+    that has any. Only the first computed field of each table is yielded.
     """
     blamed_tables = set()
     for path in paths:
@@ -192,7 +211,7 @@ def _with_causes(paths: Iterable[Path], inputs: Places) -> Iterator[tuple[Path, 
 
 
 def _with_stored_values(parsed: object, document: Document, keys: Collection[str]) -> object:
-    """Return a parsed file with the values that the model gets from the store for these keys."""
+    """Return a copy of the parsed file in which `keys` have the values that the model gets from the store (`document`)."""
     folders = {key[: index + 1] for key in keys for index, character in enumerate(key) if character == "/"}
 
     def merged(table: object, stored: object, folder: str) -> object:
@@ -205,7 +224,9 @@ def _with_stored_values(parsed: object, document: Document, keys: Collection[str
                 result[name] = stored[name]
             elif name in stored and has_keys_below:
                 result[name] = merged(table.get(name, {}), stored[name], f"{key}/")
-            elif name in table and not has_keys_below:  # Otherwise, the store has this table as names with slashes.
+            # Keep the file's entry, unless some of `keys` lie below it. In that case it is dropped, because the store's document
+            # has the same data under flat names with slashes.
+            elif name in table and not has_keys_below:
                 result[name] = table[name]
         return result
 
@@ -222,7 +243,8 @@ def _changed_inputs(parsed: object, stored: object, path: Path, document: Docume
         for index, items in enumerate(zip(parsed, stored, strict=True)):
             yield from _changed_inputs(*items, (*path, str(index)), document)
     elif type(parsed) is not type(stored):
-        # A `Conversion` puts these types into a document only after the model has refused their text.
+        # The store holds durations and times as strings. A `Conversion` parses them only after the model has rejected the string,
+        # so the message names both types.
         from_store = (
             f"str (read as {_type_name(stored)})" if isinstance(stored, timedelta | time | datetime) else _type_name(stored)
         )

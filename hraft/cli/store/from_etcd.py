@@ -1,7 +1,7 @@
 """The subcommand import-etcd, which copies the keys and leases of a running etcd.
 
-Queues and locks rely on the order in which keys were created, and fencing tokens on revisions that never go back. So the revision
-is first raised to that of etcd, and keys that etcd has created one after the other are created one after the other.
+Fencing tokens rely on revisions that never decrease, so the cluster's revision is first raised to etcd's. Queues and locks rely
+on the order in which keys were created, so the keys are then created in the same order as in etcd.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from hraft.kv.table import KEY_OVERHEAD_BYTES
 
 
 def _check_limits(contents: Contents) -> None:
-    """Raise HraftError, which names the key or the lease, for anything that no cluster accepts."""
+    """Raise HraftError if a key or a lease exceeds the fixed limits of hraft. The message names the key or the lease."""
     try:
         check_sizes([Put(pair.key, pair.value) for pair in contents.pairs])
         if len(contents.ttls_seconds) > limits.LEASES_COUNT:
@@ -51,24 +51,27 @@ def _check_limits(contents: Contents) -> None:
 
 
 class _Leases:
-    """The copies of the leases. They are renewed between the other requests, because there can be too many for a thread each."""
+    """Creates a hraft lease for each etcd lease, and keeps these leases alive during the copy.
+
+    The caller renews them between its other requests, because there can be too many leases to give each a renewal thread.
+    """
 
     def __init__(self, client: Client, seconds: Callable[[], float]) -> None:
         self._client = client
         self._seconds = seconds
-        #: The new ids by those of etcd.
+        #: Maps each etcd lease id to the id of its copy in hraft.
         self.ids: dict[int, int] = {}
-        #: A heap of the time of the next renewal, the new id and the time to live.
+        #: A heap of (time of the next renewal, hraft lease id, time to live in seconds).
         self._renewals: list[tuple[float, int, int]] = []
 
     async def grant(self, old: int, ttl_seconds: int) -> None:
-        """Copy a lease."""
+        """Create a hraft lease as the copy of the etcd lease with the id `old`."""
         due_at = self._seconds() + ttl_seconds / 3
         self.ids[old] = (await self._client.lease(ttl_seconds)).id
         heappush(self._renewals, (due_at, self.ids[old], ttl_seconds))
 
     async def renew_due(self) -> None:
-        """Renew the leases that have used a third of their time. Raises LeaseNotFound."""
+        """Renew the leases that have used a third of their time to live. Raises LeaseNotFound."""
         now = self._seconds()
         while self._renewals and self._renewals[0][0] <= now:
             _, lease, ttl_seconds = heappop(self._renewals)
@@ -76,7 +79,7 @@ class _Leases:
             await self._client.renew(lease)
 
     async def renew_all(self) -> None:
-        """Give each lease its whole time to live, the shortest last. Raises LeaseNotFound."""
+        """Renew all leases, so that each has its full time to live. The shortest are renewed last. Raises LeaseNotFound."""
         for _, lease, _ in sorted(self._renewals, key=lambda renewal: -renewal[2]):
             await self.renew_due()
             await self._client.renew(lease)
@@ -91,11 +94,14 @@ class _Copy:
         self._contents = contents
         self._raises_revision = True
         self._leases = _Leases(client, session.caller.driver.seconds)
-        #: The keys that etcd has created together, oldest first.
+        #: The keys, grouped by the etcd revision that created them. The oldest group comes first.
         self._groups = [list(group) for _, group in groupby(contents.pairs, lambda pair: pair.create_revision)]
 
     async def run(self, etcd: Etcd) -> None:
-        """Copy everything, and verify it. Raises PartlyWritten, or another HraftError if no key has changed."""
+        """Copy all keys and leases, and verify the result.
+
+        An error is raised as PartlyWritten if a key may have changed, and as another HraftError otherwise.
+        """
         contents = self._contents
         with reporting(self._session, len(contents.pairs)) as tally:
             await self._check_quota()
@@ -113,7 +119,8 @@ class _Copy:
             await self._leases.renew_all()
             revision = await etcd.revision()
             if revision != contents.revision:
-                # So far that no watch takes a key for unchanged whose change is missing here.
+                # Jump more than `QUIET_REVISIONS_COUNT` revisions past etcd. The copy lacks etcd's latest changes. After a
+                # smaller jump, hraft would let a watch resume from one of those etcd revisions, as if its key had not changed.
                 await self._raise_revision(revision + limits.QUIET_REVISIONS_COUNT + 1)
                 changes = f"etcd has changed during the copy, from revision {contents.revision} to {revision}"
                 complain(f"hraft: warning: {changes}; these changes were not copied")
@@ -140,7 +147,11 @@ class _Copy:
             complain(f"hraft: warning: the revision and fencing tokens go back, because {need}; {way_out}")
 
     async def _write(self, tally: Tally) -> None:
-        """Keep the keys that an earlier run has created in the right order, and create the others, again if they exist."""
+        """Write the keys in the order in which etcd created them.
+
+        An earlier run of the command may have copied some keys already. The oldest keys are updated in place, as far as they
+        exist in the right order. Any other key that exists is deleted and created again, so that it gets a new create revision.
+        """
         created = await self._create_revisions("comparing")
         count = self._ordered_count(created)
         kept = [pair for group in self._groups[:count] for pair in group]
@@ -153,7 +164,9 @@ class _Copy:
                     if misplaced:
                         await self._client.txn(then=misplaced)
                         tally.has_changed = True
-                    if group is not kept and len(batch) == 1:  # The usual case. Comparing would only take longer.
+                    # Usually there is a single key to create. Write it directly, because comparing it with the store would only
+                    # take longer.
+                    if group is not kept and len(batch) == 1:
                         await self._client.put(batch[0].key, batch[0].value, lease=batch[0].lease)
                     else:
                         await write_batch(self._client, batch)
@@ -164,7 +177,7 @@ class _Copy:
         return batches([Put(pair.key, pair.value, self._leases.ids.get(pair.lease)) for pair in pairs])
 
     async def _create_revisions(self, label: str) -> dict[bytes, int]:
-        """Return the revisions at which the cluster has created those keys of etcd that it has."""
+        """Return the create revision in hraft of each etcd key that exists there. `label` is shown on the progress bar."""
         pairs, created = self._contents.pairs, {}
         with progress(self._session.printing, label, len(pairs)) as advance:
             for start in range(0, len(pairs), limits.TRANSACTION_OPERATIONS_COUNT):
@@ -177,7 +190,11 @@ class _Copy:
         return created
 
     def _ordered_count(self, created: dict[bytes, int]) -> int:
-        """Return how many of the first groups exist, each created after the one before, and not earlier than in etcd."""
+        """Return how many of `_groups`, counted from the oldest, exist in hraft in the right order.
+
+        `created` maps keys to their create revisions in hraft. All keys of a group must have been created after those of the
+        previous group. If the cluster's revision could be raised, their create revisions must also be at least those in etcd.
+        """
         last = 0
         for count, group in enumerate(self._groups):
             revisions = [created.get(pair.key, 0) for pair in group]
@@ -188,7 +205,7 @@ class _Copy:
 
 
 def _login() -> tuple[str, str] | None:
-    """Return the name and the password for etcd, from the same places as etcdctl."""
+    """Return the etcd user name and password, or None without a user. They are read as etcdctl reads them."""
     user, password = os.environ.get("ETCDCTL_USER"), os.environ.get("ETCDCTL_PASSWORD")
     if not user:
         return None
@@ -209,9 +226,9 @@ def _login() -> tuple[str, str] | None:
 def import_etcd(session: Session, url: str, etcd_cacert: str | None, etcd_cert: str | None, etcd_key: str | None) -> None:
     """Copy all keys and leases from the etcd at URL, such as http://localhost:2379.
 
-    Stop the programs that write to etcd first. Keys keep their order of creation, and revisions continue above those of etcd.
-    Leases get new ids and their whole time to live. If etcd has users, set ETCDCTL_USER=name:password. After an error, repeat
-    the command.
+    Stop the programs that write to etcd first. Keys keep their order of creation, and revisions continue above etcd's. Leases get
+    new ids and start with their full time to live. If etcd requires authentication, set ETCDCTL_USER=name:password. After an
+    error, run the command again.
     """
     login = _login()
 

@@ -1,4 +1,7 @@
-"""Warnings of an import without a model: keys that stay in the store can hide the values of the file, or be hidden by them."""
+"""Warns about shadowed settings in an import without --model.
+
+A key that stays in the store can take precedence over a value from the file, or the other way round.
+"""
 
 from __future__ import annotations
 
@@ -14,12 +17,15 @@ from hraft.client.errors import Forbidden
 from hraft.client.results import TxnDone
 from hraft.client.transactions import Compare, Comparison, Put, Txn, to_bytes
 
-#: The most keys that are read below a null or an empty table of the file.
+#: The most stored keys to list below a key that the file sets to null or to an empty table.
 _READ_COUNT: Final = 100
 
 
 async def warn_of_hiding_keys(client: Client, values: Mapping[bytes, bytes], prefix: bytes, warn: Warn) -> None:
-    """Warn of each setting that is a table in the file and a single key in the store, or the other way round."""
+    """Warn about each setting that is a single key in the store but separate keys in the file, or the other way round.
+
+    For example, the file sets `db/port` while the store has a value at `db`. `values` holds the file's keys, with `prefix`.
+    """
 
     def keys_above(key: bytes) -> Iterator[bytes]:
         while (key := key.rpartition(b"/")[0]) and key.startswith(prefix):
@@ -27,7 +33,7 @@ async def warn_of_hiding_keys(client: Client, values: Mapping[bytes, bytes], pre
 
     above = {each for key in values for each in keys_above(key)} - values.keys()
     existing = await keys_with_value(client, above)
-    # A JSON object with entries has a quote or white space after its brace.
+    # Find the keys whose value is a non-empty JSON object. Its "{" is followed by a quote or white space, which sort before "#".
     tables = await _matching(client, existing, lambda key: [Compare(key).value > b"{", Compare(key).value < b"{#"])
     if below := {key: value for key, value in values.items() if not tables.isdisjoint(keys_above(key))}:
         warn(
@@ -52,16 +58,17 @@ async def warn_of_hiding_keys(client: Client, values: Mapping[bytes, bytes], pre
 
 
 async def keys_with_value(client: Client, keys: Collection[bytes]) -> set[bytes]:
-    """Return those of the keys that have a value in the store."""
+    """Return the subset of `keys` that have a non-empty value in the store."""
     return await _matching(client, keys, lambda key: [Compare(key).value > b""])
 
 
 async def _matching(client: Client, keys: Collection[bytes], condition: Callable[[bytes], list[Comparison]]) -> set[bytes]:
-    """Return the keys for which a condition holds in the store. The node compares, so that no value is transferred."""
+    """Return the keys for which `condition` holds in the store. The node evaluates it, so no values are transferred."""
     found = set()
     for batch in batches([Put(key, b"") for key in sorted(keys)]):
         names = [to_bytes(put.key) for put in batch]
-        with suppress(Forbidden):  # A user may have permission only for the keys of the file.
+        # Skip a batch that the user may not read. The user may have permission only for the file's own keys.
+        with suppress(Forbidden):
             results = (await client.txn(then=[Txn(condition(name)) for name in names])).results
             found |= {name for name, done in zip(names, results, strict=True) if isinstance(done, TxnDone) and done.succeeded}
     return found

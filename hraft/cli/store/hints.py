@@ -1,6 +1,6 @@
-"""Hints for people: the commands that undo an import, and those that were probably meant.
+"""Prints hints: how to undo an import, and which command the user probably meant.
 
-They go to stderr, and are left out with --json, where scripts read that, too.
+Hints go to stderr. They are left out with --json, because scripts then parse stderr as well as stdout.
 """
 
 from __future__ import annotations
@@ -16,19 +16,26 @@ from hraft.operating_system.shell import quote
 
 
 def hint_at_prefix(session: Session, text: str, command: str, is_key: bool = False) -> None:
-    """Suggest `command` with a prefix if `text` looks like a pattern, or like a folder although it `is_key`."""
+    """Suggest running `command` with a prefix if the user's argument `text` seems to mean many keys.
+
+    That is the case if `text` contains "*". If `is_key` is set, `text` was given as a single key, and a trailing "/" or ":" also
+    triggers the hint.
+    """
     if not session.printing.is_json and ("*" in text or (is_key and text.endswith(("/", ":")))):
         reason = "* is not a wildcard" if "*" in text else f"{quote(text)} is a single key"
         complain(f"hraft: {reason}; for all keys with a prefix, use: hraft {command} {quote(text.partition('*')[0])}")
 
 
 def can_be_pruned(prefix: str) -> bool:
-    """Return whether a prefix ends with a separator. Otherwise it includes its neighbours, as web does webshop/."""
+    """Return whether a prefix ends with a separator, as --prune requires. The prefix `web` would also match `webshop/`."""
     return bool(prefix) and not prefix[-1].isalnum()
 
 
 def hint_at_undo(session: Session, prefix: str, keys: Collection[bytes], revision: int) -> None:
-    """Print the commands that set the prefix of an import back to `revision`. `keys` are those of its file, with the prefix."""
+    """Print the commands that undo an import by resetting its prefix to `revision`.
+
+    `keys` are the imported file's keys, including the prefix.
+    """
     if session.printing.is_json:
         return
     if not can_be_pruned(prefix):
@@ -43,13 +50,16 @@ def hint_at_undo(session: Session, prefix: str, keys: Collection[bytes], revisio
 
 
 def hint_at_backup(session: Session, revision: int) -> None:
-    """Name the revision before an import that is too large for the history. It is still there if the import has ended early."""
+    """Print the last revision before an import that is too large to be undone from the store's history.
+
+    The revision is still useful if the import ended early, because the history may then still contain it.
+    """
     if not session.printing.is_json:
         complain(f"hraft: the import began after revision {revision}; once the history has lost that, an undo needs a backup")
 
 
 def _common_folder(keys: Collection[bytes]) -> str:
-    """Return the longest prefix of all keys that ends with a slash, and that a command line can contain."""
+    """Return the longest common prefix of `keys` that ends with a slash and has no NUL byte, which arguments cannot contain."""
     shared, last = min(keys).partition(b"\0")[0], max(keys)
     while shared and not (shared.endswith(b"/") and last.startswith(shared)):
         shared = shared[:-1]
@@ -60,7 +70,8 @@ def _connection_options(session: Session) -> Iterator[str]:
     """Yield the options with which another command reaches the same cluster as the same user. None of them is a secret."""
     for option in click.get_current_context().find_root().command.params:
         if isinstance(option.envvar, str) and (value := getattr(session, option.name or "")):
-            # The variable may have been set for one command only, and the next one must not change another cluster.
+            # Always include --endpoints if it is not the default or its environment variable is set. The variable may have been
+            # set for this command only, and the suggested command must not change a different cluster.
             is_other_cluster = option.name == "endpoints" and (value != option.default or option.envvar in os.environ)
             if is_other_cluster or value != os.environ.get(option.envvar, option.default):
                 yield f"{option.opts[0]} {quote(value)}"

@@ -1,4 +1,4 @@
-"""Finds out before an import whether the history of the store can hold all its changes, which its undo needs."""
+"""Checks before an import whether the store's change history can hold all its changes. Undoing the import needs them."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from hraft.kv.history import EVENT_BYTES
 
 
 class HistoryRoom:
-    """Counts the changes of one import as `hraft.kv.history` does, and warns if they exceed its limits."""
+    """Warns if an import's changes exceed the limits of the store's history. Sizes are counted as in `hraft.kv.history`."""
 
     def __init__(self, warn: Warn) -> None:
         self.is_exceeded = False
@@ -23,14 +23,20 @@ class HistoryRoom:
         self._limits = limits.DEFAULTS
 
     def check(self, values: Mapping[bytes, bytes], deletions: Sequence[bytes], stored: Sequence[KeyValue]) -> None:
-        """Check an import that sets `values` where they differ. `stored` has those of its keys that exist, and may have more."""
+        """Warn if writing the changed `values` and deleting `deletions` would overflow the history.
+
+        `stored` must contain the current record of each of these keys that exists. It may contain other keys as well.
+        """
         present = {pair.key: pair for pair in stored}
         sizes = [_change_bytes(key, value, present.get(key)) for key, value in values.items()]
         sizes += [EVENT_BYTES + len(key) + len(present[key].value) for key in deletions]
         self._check_sizes(sizes)
 
     async def read_and_check(self, client: Client, values: Mapping[bytes, bytes]) -> None:
-        """Check an import that deletes nothing. Its keys are only read if their present values could matter."""
+        """Warn if writing `values` would overflow the history. This is for an import that deletes no keys.
+
+        Old values count towards the history's size. They are read from the store only if the largest possible ones would not fit.
+        """
         if self._fits([EVENT_BYTES + len(key) + len(value) + limits.REQUEST_BODY_BYTES for key, value in values.items()]):
             return
         keys, sizes = list(values), list[int]()
@@ -39,7 +45,7 @@ class HistoryRoom:
             try:
                 result = await client.txn(then=[Get(key) for key in part])
             except Forbidden:
-                return  # The import fails for the same reason, and names the permission that it needs.
+                return  # The import itself will be forbidden too, and its error names the missing permission.
             except Refused as error:
                 if error.code != ResultTooLarge.code or len(part) == 1:
                     raise
@@ -65,7 +71,7 @@ class HistoryRoom:
 
 
 def _change_bytes(key: bytes, value: bytes, present: KeyValue | None) -> int:
-    """Return the room that setting a key takes. That is 0 for an unchanged key, which an import does not write."""
+    """Return the bytes of history that setting a key uses. An unchanged key uses 0, because an import does not write it."""
     if present is None:
         return EVENT_BYTES + len(key) + len(value)
     if (present.value, present.lease) == (value, None):

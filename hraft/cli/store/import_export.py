@@ -1,4 +1,4 @@
-"""The subcommands import and export. `hraft.cli.store.key_files` has their formats."""
+"""The subcommands import and export. The file formats are implemented in `hraft.cli.store.key_files`."""
 
 from __future__ import annotations
 
@@ -60,39 +60,42 @@ def import_keys(
     """Set the keys in FILE, or on stdin (-): JSON, YAML, TOML, an .env file, or CSV with the columns key and value.
 
     All keys and permissions are checked first, and only the keys that differ are written. Up to 128 changes with about 2 MiB in
-    total are one revision; programs can see a larger import in part. After an error, repeat the command. The exit code is 2 if
-    the file cannot be read, or keys do not fit the model. The commands that undo an import go to stderr, except with --json.
+    total are written atomically, as one revision. Programs can see a larger import while it is incomplete. After an error, run
+    the command again. The exit code is 2 if the file cannot be read, or if the keys fail the validation of --model. The commands
+    that undo the import are printed to stderr, except with --json.
 
-    In JSON and TOML, `{"db": {"port": 5432}}` sets the key `db/port`. Values other than strings become JSON text. An entry with a
-    name such as `/shop/` is stored as JSON in the key of its table. Without --model, each null gets a warning, because a
-    program cannot tell it from the string `null`.
+    In JSON and TOML, `{"db": {"port": 5432}}` sets the key `db/port`. Values other than strings become JSON text. An entry whose
+    name cannot be part of a key, such as `/shop/`, is stored as JSON in the key of its table (the object that contains it).
+    Without --model, each null gets a warning, because a program cannot tell it from the string `null`.
 
-    With --model, the command builds the settings twice: from the file, and from its keys as a mirror would. If a value differs,
-    it writes nothing. A table that would lose the types of its entries, such as a `dict[str, Any]`, is stored as JSON in one key.
-    So is an `OrderedDict` that would lose its order. The keys that an earlier import has written for these entries are deleted.
-    Entries that the file lacks stay until --prune.
+    With --model, the command builds the settings twice: from the file, and from the file's keys as a mirror would. If any value
+    differs between the two, nothing is written. A table whose entries would lose their types as separate keys, such as a
+    `dict[str, Any]`, is stored as JSON in one key. So is an `OrderedDict` that would lose its order. If an earlier import wrote
+    separate keys for these entries, those keys are deleted. Stored entries that the file lacks are kept unless you pass --prune.
 
-    The JSON can also be the output of `consul kv export` or `etcdctl get -w json`. Output of etcdctl with only empty values may
-    come from `--keys-only`, and is refused if it would empty a key.
+    A JSON file can also be the output of `consul kv export` or `etcdctl get -w json`. If all values in etcdctl's output are
+    empty, it may come from `--keys-only`, so it is refused if it would overwrite a non-empty value.
 
-    YAML needs the extra `yaml`, and gives the keys of the same document in JSON. `1.10` stays as it is written. So do `no`, `010`
-    and `22:22`, which are text and get a warning. Duplicate names, several documents and foreign tags are refused, and so are
-    aliases that add more than 100,000 names and values, or 16 million characters.
+    YAML needs the package extra `yaml`, and sets the same keys as the equivalent JSON. `1.10` is stored as it is written. So are
+    `no`, `010` and `22:22`, which count as strings and get a warning. Duplicate names, multiple documents and unsupported tags
+    such as `!include` are refused. Aliases are refused if they add more than 100,000 names and values, or 16 million characters.
 
     An .env file is read as python-dotenv reads it. Outside single quotes, `${NAME}` is the value from an earlier line.
 
-    For --prune, the prefix must end with a separator such as `/`, because `web` would include `webshop/`. A file without keys is
-    refused, unless it is `{}` or has a comment. Output of `etcdctl get` that `--limit` has truncated is refused, too.
+    For --prune, the prefix must end with a separator such as `/`, because `web` would include `webshop/`. --prune refuses a file
+    without keys, unless the file is `{}` or has a comment. It also refuses output of `etcdctl get` that `--limit` has truncated.
 
-    Marks of jobs are neither pruned nor set back, and a warning names them. They are `JOB/once` with a period, the last runs of
-    Celery beat, and counters under `LIMITS:` for rate limits that are too long for a ttl. If one is really a setting, change it
-    with `put` or `del`.
+    Job checkpoints are neither pruned nor set back to an earlier value, and a warning names them. Checkpoints are `JOB/once` keys
+    that hold a period, the last runs of Celery beat, and counters under `LIMITS:` for rate limits that are too long for a ttl. If
+    such a key is really a setting, change it with `put` or `del`.
 
-    If another client changes the prefix after the check of --model or --prune, the command writes nothing, and checks again.
-    After five attempts, it ends with exit code 5. A large import may notice such a change only after writing. It then writes what
-    is missing, or ends with exit code 4. Large means more than 127 unchanged keys, or too many changes for one revision.
+    If another client changes keys with the prefix after the check of --model or --prune, the command writes nothing, and checks
+    again. After five attempts, it exits with code 5. A large import may notice such a change only after writing. It then writes
+    what is missing, or exits with code 4. An import is large if it has more than 127 unchanged keys, or too many changes for one
+    revision.
     """
-    warn = cache(partial(_warn, session))  # Each attempt has the same warnings.
+    # `cache` prints each distinct warning only once. A retried import would otherwise repeat its warnings.
+    warn = cache(partial(_warn, session))
     if is_pruning:
         _check_pruned_prefix(prefix)
     elif model_name is not None and prefix[-1:].isalnum():
@@ -103,11 +106,12 @@ def import_keys(
         values = model.keys_to_store(values, has_types(str(getattr(file, "name", "stdin")), kind))
     if model is not None and is_pruning:
         try:
-            model.check(values)  # The file must be complete, so its errors need no node.
+            model.check(values)  # With --prune, the file alone must be valid, so validate it before contacting a node.
         except ValueError as error:
             session.fail(error)
     if model is not None and model.ordered_tables and not is_pruning:
-        # JSON that stays in the store would give its order to separate keys. So an OrderedDict that is JSON remains JSON.
+        # If the store already holds an OrderedDict as JSON in one key, write it as JSON again. With separate keys, the old JSON
+        # would stay in the store and impose its order on them.
         stored = session.run(partial(keys_with_value, keys=model.ordered_tables))
         values = with_tables_at(values, bytes_of(prefix), [model.ordered_tables[key] for key in stored])
     omitted = [key for key, value in values.items() if isinstance(value, Omitted)]
@@ -124,7 +128,8 @@ def import_keys(
             await warn_of_hiding_keys(client, wanted, bytes_of(prefix), warn)
         if is_dry_run:
             changes, deletions = (await whole.plan(client))[:2] if whole else (await changes_of(session, client, puts), [])
-            # A table can have gained entries of the store, which stay out of the log of a CI.
+            # Print the file's values instead of the planned ones. A planned JSON table can include entries merged from the store,
+            # and those must not leak into a CI log.
             _print_changes(session, [(change, Put(put.key, wanted[to_bytes(put.key)])) for change, put in changes], deletions)
             return len(changes), len(deletions)
         revisions: list[int] = []
@@ -133,7 +138,8 @@ def import_keys(
                 return await whole.write(client, revisions.append)
             return await write_keys(session, client, puts, warn, revisions.append), 0
         finally:
-            # Also after Ctrl-C, with which a user stops a wrong import. The counts or the error remain the last line.
+            # Print the undo hint even after an error or Ctrl-C, which is how a user stops a mistaken import. It is printed here
+            # so that the counts or the error message remain the last line of output.
             if revisions and room.is_exceeded:
                 hint_at_backup(session, revisions[0] - 1)
             elif revisions:
@@ -153,7 +159,7 @@ def _check_pruned_prefix(prefix: str) -> None:
 
 
 def _model_check(session: Session, name: str, prefix: str, warn: Warn) -> ModelCheck:
-    from hraft.cli.store.model_check import ModelCheck  # Other imports start faster without typed settings.
+    from hraft.cli.store.model_check import ModelCheck  # Loaded lazily, so that `hraft import` without --model starts faster.
 
     try:
         return ModelCheck(name, bytes_of(prefix), session.printing, warn)
@@ -164,7 +170,7 @@ def _model_check(session: Session, name: str, prefix: str, warn: Warn) -> ModelC
 def _read_file(
     file: IO[bytes], kind: str | None, prefix: str, model: ModelCheck | None, is_pruning: bool, warn: Warn
 ) -> dict[bytes, bytes]:
-    """Return the keys of the file with the prefix, and their values."""
+    """Read the file, and return its keys and values, with `prefix` added to each key."""
     name = str(getattr(file, "name", "stdin"))
 
     def warn_of_file(text: str) -> None:
@@ -185,7 +191,10 @@ def _read_file(
 
 
 def _print_changes(session: Session, puts: Sequence[tuple[str, Put]], deletions: Sequence[bytes]) -> None:
-    """Print what an import would do. The values of deleted keys are not in the file, and stay out of the log of a CI."""
+    """Print the changes that an import would make.
+
+    Deleted keys are printed without their values, which are not in the file and must not leak into a CI log.
+    """
     changes = [(change, to_bytes(put.key), to_bytes(put.value)) for change, put in puts]
     if session.printing.is_json:
         for change, key, value in changes:
@@ -231,14 +240,16 @@ def export_keys(session: Session, prefix: str, kind: str, revision: int | None, 
 
     Keys that expire are left out, such as locks. For a whole cluster, use `hraft backup`.
 
-    To undo a change, export its prefix with --revision or --from-backup, and import that with --prune. These options also
-    leave out the marks of `once` and Celery beat. Together, they read the history in the backup.
+    To undo a change, export its prefix with --revision or --from-backup, and import the result with --prune. Both options also
+    leave out job checkpoints, such as those of `once` and Celery beat. If you pass both, the revision is read from the history in
+    the backup.
 
-    JSON can hold any value. If a key is not UTF-8, the whole file has the form of `etcdctl get -w json`, with a warning.
+    JSON can hold any value. If a key is not UTF-8, the whole file is written in the format of `etcdctl get -w json`, with a
+    warning.
 
-    For an .env file, names and values that shells and python-dotenv read differently are refused, and names such as `PATH` affect
-    the program that loads it. For spreadsheets, CSV gets an apostrophe before formulas, and a tab before values such as `1.10` or
-    `true`. `hraft import` removes both.
+    For an .env file, names and values that shells and python-dotenv read differently are refused. Note that a name such as `PATH`
+    affects the program that loads the file. In CSV, formulas get a leading apostrophe, and values such as `1.10` or `true` get a
+    leading tab, so that spreadsheets treat them as text. `hraft import` removes both characters.
     """
     start, warn = bytes_of(prefix), partial(_warn, session)
 
@@ -252,7 +263,8 @@ def export_keys(session: Session, prefix: str, kind: str, revision: int | None, 
     if backup is None:
         values = session.run(read)
     else:
-        from hraft.cli.backup.backup_reading import lasting_values  # Other commands start faster without the storage.
+        # Loaded lazily, so that other commands start faster without the storage modules.
+        from hraft.cli.backup.backup_reading import lasting_values
 
         values = lasting_values(backup, start, revision)
     if backup is not None or revision is not None:
@@ -270,6 +282,7 @@ def export_keys(session: Session, prefix: str, kind: str, revision: int | None, 
     except ValueError as error:
         session.fail(HraftError(str(error)))
     for part in parts:
-        if RECODES_OUTPUT and not part.isascii():  # Such a file is one part.
+        # A file with non-ASCII characters has only one part, so this warns at most once.
+        if RECODES_OUTPUT and not part.isascii():
             warn("before version 7.4, `>` in PowerShell damages characters outside of ASCII; --format json has none")
         session.printing.raw(part)

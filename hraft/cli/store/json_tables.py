@@ -1,8 +1,10 @@
-"""The tables that `hraft import --model` stores as JSON in one key, because separate keys would lose something.
+"""Selects and builds the tables (mappings in the file) that `hraft import --model` stores as JSON in one key.
 
-A mirror reads the entries of a table without types, such as a `dict[str, Any]`, as text if each has a key, and it reads separate
-keys in byte order. A JSON object keeps both the types and the order. Nested models keep their keys, because JSON would replace
-their default instance.
+Normally each entry of a table gets its own key, which can lose information. If the table's annotation gives no types, as in
+`dict[str, Any]`, a mirror reads every entry as a string. A mirror also reads separate keys in byte order, not in the file's
+order. A JSON object keeps both the types and the order.
+
+Nested models always keep separate keys, because JSON would replace their default instance.
 """
 
 from __future__ import annotations
@@ -24,19 +26,22 @@ if TYPE_CHECKING:
     from hraft.client.mirrors.settings.reader import Findings
 
 _Path: TypeAlias = tuple[str, ...]
-#: Returns what the model finds in some keys, and reports nothing.
+#: A callback that validates keys against the settings model, and returns the findings without printing them.
 _Trial: TypeAlias = Callable[[Mapping[bytes, bytes]], "Findings"]
 
 
 class Table(NonString):
-    """A whole table as JSON."""
+    """The value of a key that holds a whole table (a mapping in the imported file) as JSON."""
 
-    #: The keys that its entries would have. In the store, these would take precedence.
+    #: The separate keys that the table's entries would otherwise have. If they exist in the store, they override the JSON.
     replaced_keys: frozenset[bytes] = frozenset()
 
 
 def with_whole_tables(values: Mapping[bytes, bytes], prefix: bytes, trial: _Trial) -> dict[bytes, bytes]:
-    """Return the keys of a file, with one `Table` for each mapping whose entries would lose their types. Keys have the prefix."""
+    """Return the file's keys, with one JSON `Table` in place of each mapping whose entries would lose their types.
+
+    All keys include `prefix`. `trial` validates a set of keys against the model.
+    """
     result = dict(values)
     nested = {key: value.path for key, value in values.items() if isinstance(value, Typed) and len(value.path) > 1}
     if not nested:
@@ -45,17 +50,20 @@ def with_whole_tables(values: Mapping[bytes, bytes], prefix: bytes, trial: _Tria
     doubted, mappings = _keys(findings.doubts), _keys(findings.mappings)
     paths = {path[:-1] for key, path in nested.items() if key in doubted}
     while paths:
-        depth = max(map(len, paths))  # Tables of the same depth do not overlap, so one trial serves for all.
+        # Handle the deepest tables first. Tables of the same depth do not overlap, so one call of `trial` checks them all.
+        depth = max(map(len, paths))
         deepest = {prefix + "/".join(path).encode(): path for path in sorted(paths) if len(path) == depth}
         paths = {path for path in paths if len(path) < depth}
         tables = _tables(result, deepest)
-        # Within a table without types, JSON in the key of an inner table is text, too.
+        # Try `{}` in each table's key to see whether the model parses JSON there. Inside an untyped outer table, the JSON would
+        # be read as a string. In that case, the outer table becomes the candidate instead.
         findings = trial(_replaced(result, tables) | dict.fromkeys(tables, NonString(b"{}")))
         for key in _keys([*findings.doubts, *findings.unknown]).intersection(tables):
             if outer := tables.pop(key).path[:-1]:
                 paths.add(outer)
         tables = {key: table for key, table in tables.items() if key + b"/" in mappings}
-        # A `dict[str, str]` takes the text of a number, but not the number.
+        # Keep separate keys for tables whose JSON fails validation. For example, a `dict[str, str]` accepts a number that is
+        # stored as text in its own key, but rejects a JSON number.
         while tables and (refused := _refused(trial(_replaced(result, tables))).intersection(tables)):
             tables = {key: table for key, table in tables.items() if key not in refused}
         result = _replaced(result, tables)
@@ -63,7 +71,10 @@ def with_whole_tables(values: Mapping[bytes, bytes], prefix: bytes, trial: _Tria
 
 
 def with_tables_at(values: Mapping[bytes, bytes], prefix: bytes, paths: Collection[_Path]) -> dict[bytes, bytes]:
-    """Return the keys of a file with a `Table` at each of these paths, unless the table is too large for one key."""
+    """Return the file's keys, with a JSON `Table` in place of the mapping at each of `paths`.
+
+    A mapping that is too large for one key keeps its separate keys.
+    """
     result = dict(values)
     for depth in sorted(set(map(len, paths)), reverse=True):
         keys = {prefix + "/".join(path).encode(): path for path in sorted(paths) if len(path) == depth}
@@ -80,13 +91,16 @@ def _refused(findings: Findings) -> set[bytes]:
 
 
 def _replaced(values: Mapping[bytes, bytes], tables: Mapping[bytes, Table]) -> dict[bytes, bytes]:
-    """Return the keys of a file with these tables in place of the keys of their entries."""
+    """Return `values` with `tables` added, and without the separate keys that these tables replace."""
     replaced_keys = {key for table in tables.values() for key in table.replaced_keys}
     return {**{key: value for key, value in values.items() if key not in replaced_keys}, **tables}
 
 
 def _tables(values: Mapping[bytes, bytes], paths: Mapping[bytes, _Path]) -> dict[bytes, Table]:
-    """Return those tables at `paths`, which have the same length, that fit into their key."""
+    """Build a JSON `Table` for each key in `paths`, which maps keys to table paths of equal length.
+
+    A table is left out if it is too large for one value, or if the file uses its key for something else.
+    """
     members: dict[_Path, dict[bytes, Typed]] = {path: {} for path in paths.values()}
     depth = max(map(len, members), default=0)
     for key, value in values.items():
@@ -94,38 +108,43 @@ def _tables(values: Mapping[bytes, bytes], paths: Mapping[bytes, _Path]) -> dict
             members[value.path[:depth]][key] = value
     tables = {}
     for key, path in paths.items():
-        if not members[path]:  # The table is within the JSON of another key.
+        if not members[path]:  # The table has no separate keys, because it is already part of another key's JSON.
             continue
         replaced_keys = set(members[path])
         for value in members[path].values():
             if isinstance(value, Table):
                 replaced_keys |= value.replaced_keys
         root = next(iter(members[path].values())).root
-        document = finite(reduce(getitem, path[1:], root), warn=lambda: None)  # The check of the model warns.
+        # Do not warn about inf and nan here, because `ModelCheck` warns about them.
+        document = finite(reduce(getitem, path[1:], root), warn=lambda: None)
         table = Table(json_of(_with_times_as_text(document)))
         table.path, table.root, table.replaced_keys = path, root, frozenset(replaced_keys - {key})
-        is_taken = key in values and key not in members[path]  # The file also has a name with slashes for this key.
+        # The key is taken if the file also sets it through a flat name with slashes, such as `a/b`.
+        is_taken = key in values and key not in members[path]
         if not is_taken and len(table) <= limits.REQUEST_BODY_BYTES:
             tables[key] = table
     return tables
 
 
 def _with_times_as_text(value: Any) -> Any:
-    """Write dates and times as in a key of their own."""
+    """Return `value` with dates and times converted to ISO 8601 strings, as they would be stored in separate keys."""
     if isinstance(value, dict):
         return {name: _with_times_as_text(inner) for name, inner in value.items()}
     return value.isoformat() if isinstance(value, date | time) else value
 
 
 def _entries(text: bytes) -> dict[str, msgspec.Raw] | None:
-    """Return the entries of a JSON object as they are written, or None for anything else."""
+    """Return the entries of a JSON object with their values unparsed, or None if `text` is not a JSON object."""
     with suppress(ValueError, msgspec.DecodeError, RecursionError):
         return msgspec.json.decode(text, type=dict[str, msgspec.Raw])
     return None
 
 
 def with_stored_entries(values: Mapping[bytes, bytes], stored: Mapping[bytes, bytes], warn: Warn) -> dict[bytes, bytes]:
-    """Add the entries that only the store has to each table in JSON. Without --prune, they stay, like keys of their own."""
+    """Return `values` with each JSON table extended by the entries that only its stored version has.
+
+    An import without --prune must keep these entries, just as it keeps separate keys that the file lacks.
+    """
     result = dict(values)
     for key, table in values.items():
         if isinstance(table, NonString) and key in stored and (merged := _merged(stored[key], table)) != table:
@@ -143,12 +162,12 @@ def _merged(stored: bytes, new: bytes) -> bytes:
 
 
 def replaced_keys_of(values: Mapping[bytes, bytes]) -> set[bytes]:
-    """Return the keys that an import deletes even without --prune, because its tables have their entries."""
+    """Return the separate keys that the JSON tables in `values` replace. An import deletes them even without --prune."""
     return {key for value in values.values() if isinstance(value, Table) for key in value.replaced_keys}
 
 
 def warn_of_hidden_entries(values: Mapping[bytes, bytes], kept: Collection[bytes], warn: Warn) -> None:
-    """Warn of each key that stays in the store, and takes precedence over an entry of a `Table`."""
+    """Warn about each key in `kept` (the stored keys that the import leaves) that overrides an entry of a JSON `Table`."""
     entries = set()
     for key in replaced_keys_of(values):
         while key and key not in entries and key not in values:

@@ -73,7 +73,8 @@ def get(session: Session, key: str, level: Any, revision: int | None, raw: bool,
         raise click.UsageError("--ttl cannot be used with --raw or --revision")
 
     async def body(client: Client) -> tuple[float | None, KeyValue | None]:
-        # In this order, a key that expires in between is missing, and not one that lives for ever.
+        # Read the ttl before the value. A key that expires between the two reads is then reported as missing. In the opposite
+        # order, it would be reported as a key that never expires.
         return await client.ttl(bytes_of(key)) if ttl else None, await client.get(bytes_of(key), level=level, revision=revision)
 
     (remaining_seconds, pair), printing = session.run(body), session.printing
@@ -265,14 +266,14 @@ def watch(
 ) -> None:
     """Print each change of KEY, or of all keys with a prefix, until Ctrl-C. Reconnects to another node if one fails.
 
-    With a COMMAND (hraft watch --prefix config/ -- systemctl reload nginx), run it for each change instead, one after the other.
-    If a key changes again before its turn, only its last value counts. The command finds the change in HRAFT_CHANGE_KEY,
-    HRAFT_CHANGE_VALUE, HRAFT_CHANGE_TYPE (put or delete) and HRAFT_CHANGE_REVISION. The value is also on stdin, and only there if
-    it is too large for a variable or has NUL bytes. With --reload it gets none of these, and all revisions that arrive during a
-    run cause one more run.
+    With a COMMAND (hraft watch --prefix config/ -- systemctl reload nginx), run it for each change instead, one run at a time. If
+    a key changes again before its run starts, the command runs once, with the latest value. The command finds the change in
+    HRAFT_CHANGE_KEY, HRAFT_CHANGE_VALUE, HRAFT_CHANGE_TYPE (put or delete) and HRAFT_CHANGE_REVISION. The value is also on stdin.
+    It is only on stdin if it is too large for a variable or has NUL bytes. With --reload, the command gets neither the variables
+    nor the value, and all revisions that arrive during a run cause one more run.
 
-    With a COMMAND, the watch waits for nodes without a limit (with --count or --since, not at its start). After a restore from a
-    backup, it runs the command for the keys that differ (with --since, it fails).
+    With a COMMAND, the watch waits indefinitely for unreachable nodes. With --count or --since, it does so only once it has
+    started. After a restore from a backup, it runs the command for the keys that differ; with --since, it fails instead.
 
     The watch continues if the command fails. SIGTERM and Ctrl-C also end a running command and its children, with SIGKILL after 5
     seconds. In a systemd unit, set `SuccessExitStatus=143`, which is the exit code after SIGTERM.

@@ -1,4 +1,8 @@
-"""Protects the checkpoints of jobs from an import, and reports each checkpoint that a command has spared."""
+"""Protects job checkpoints from an import, and reports the checkpoints that a command has skipped.
+
+A checkpoint (a "mark" in the names here) is a key that records a job's progress, such as the last period of `hraft once`. If it
+is deleted or set back, the job runs twice.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,10 @@ _NAMED_COUNT: Final = 5
 
 
 def report_marks(keys: Sequence[bytes], outcome: str, way_out: str, warn: Warn) -> None:
-    """Warn that a command has spared these marks, if there are any."""
+    """Warn that a command has skipped the job checkpoints `keys`, if there are any.
+
+    `outcome` describes what happened to them, such as "not pruned". `way_out` tells the user how to change them anyway.
+    """
     if keys:
         more = f" and {len(keys) - _NAMED_COUNT:,} more" if len(keys) > _NAMED_COUNT else ""
         names = ", ".join(map(quoted, keys[:_NAMED_COUNT]))
@@ -21,7 +28,7 @@ def report_marks(keys: Sequence[bytes], outcome: str, way_out: str, warn: Warn) 
 
 
 async def without_passed_marks(client: Client, values: Mapping[bytes, bytes], warn: Warn) -> dict[bytes, bytes]:
-    """Return the keys of a file, except for the marks that have come at least as far in the store."""
+    """Return the file's keys without the job checkpoints whose stored progress is equal to the file's or ahead of it."""
     kept, passed = dict(values), []
     for key, value in values.items():
         position = checkpoint_position(key, value)

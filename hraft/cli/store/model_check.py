@@ -1,4 +1,4 @@
-"""`hraft import --model`: imports the class of a program's settings, and reports the keys that do not fit it."""
+"""Implements `hraft import --model`: loads an application's settings class, and reports the keys that fail validation."""
 
 from __future__ import annotations
 
@@ -34,17 +34,21 @@ from hraft.errors import printable
 T = TypeVar("T")
 
 _TEXT_IN_TABLE = "the table is stored as JSON, so its dates, times, inf and nan are read as text"
-#: Numbers of YAML 1.2 that are strings in YAML 1.1, which PyYAML follows.
+#: Matches values such as `1e3`, which are numbers in YAML 1.2, but strings in YAML 1.1, which PyYAML follows.
 _STRING_FOR_PYYAML = re.compile(rb"-?[0-9]+([eE][-+]|(\.[0-9]+)?[eE])[0-9]+")
 
 
 class WrongKeys(ValueError):
-    """Keys do not fit the model. Each of them has been reported."""
+    """Some keys failed validation against the settings model. Each of them has already been reported on stderr."""
 
 
 @contextmanager
 def _running_program(is_trial: bool = False) -> Iterator[None]:
-    """Keep code of the program from our arguments, and from stdout, which scripts read. A trial shows none of its warnings."""
+    """Isolate the application's code, such as its validators, while it runs in the `with` block.
+
+    The command line arguments of `hraft` are hidden from that code. Its output goes to stderr, because scripts parse stdout. With
+    `is_trial`, its Python warnings are suppressed.
+    """
     arguments, sys.argv = sys.argv, sys.argv[:1]
     try:
         with redirect_stdout(sys.stderr), warnings.catch_warnings(record=True) if is_trial else nullcontext():
@@ -54,7 +58,10 @@ def _running_program(is_trial: bool = False) -> Iterator[None]:
 
 
 def load_model(name: str, warn: Warn) -> type[Any]:
-    """Import a class such as app.settings:Settings, from the current directory first. Raises ValueError."""
+    """Import the class that `name` refers to, such as `app.settings:Settings`. Raises ValueError.
+
+    The current directory is searched first.
+    """
     module_name, _, attributes = name.partition(":")
     if not all(module_name.split(".")) or not attributes or "/" in module_name:
         raise ValueError("write it as module:Class, such as app.settings:Settings for the class Settings in app/settings.py")
@@ -77,12 +84,19 @@ def load_model(name: str, warn: Warn) -> type[Any]:
 
 
 def _unfinished_module(error: BaseException, module_name: str, class_name: str) -> ModuleType | None:
-    """Return a module with the class if the program uses hraft during its import, and so may have failed for a wrong key."""
+    """Recover the partly initialized module from a failed import, or return None.
+
+    An application may load its settings from hraft at import time, so a wrong key can make its import fail. The model is still
+    needed to correct that key. The module is returned only if the traceback shows that the application uses hraft, and
+    `class_name` was defined before the error.
+    """
     namespaces = [frame.f_globals for frame, _ in walk_tb(error.__traceback__) if frame.f_code.co_name == "<module>"]
     has_client = any(str(type(each).__module__).startswith("hraft.client.") for names in namespaces for each in names.values())
     if not has_client and not any(isinstance(each, InvalidSettings) for each in (error, error.__context__)):
         return None
-    for names in namespaces:  # Python has removed these modules, but annotations are looked up there.
+    # Python removes modules from `sys.modules` when their import fails. Put them back, because the model's annotations are
+    # resolved through `sys.modules`.
+    for names in namespaces:
         if (name := names.get("__name__")) and name not in sys.modules:
             sys.modules[name] = ModuleType(name)
             vars(sys.modules[name]).update(names)
@@ -91,7 +105,7 @@ def _unfinished_module(error: BaseException, module_name: str, class_name: str) 
 
 
 def _import_failure(error: BaseException) -> str:
-    # After its first line, an error of pydantic has the values.
+    # Keep only the first line of the message. The further lines of a pydantic error contain values, which may be secrets.
     reason = f"{type(error).__name__}: {error}".splitlines()[0]
     frames = [frame for frame in extract_tb(error.__traceback__) if frame.name == "<module>"]
     if frames:
@@ -102,28 +116,34 @@ def _import_failure(error: BaseException) -> str:
 
 
 class ModelCheck:
-    """Checks keys with the model that has this name. Raises ValueError if there is no such model."""
+    """Validates the keys of an import against an application's settings class (the model).
+
+    `name` has the form `module:Class`. The constructor raises ValueError if it cannot load such a model.
+    """
 
     def __init__(self, name: str, prefix: bytes, printing: Printing, warn: Warn) -> None:
         model = load_model(name, warn)
         try:
             self._reader = SettingsReader(model, _text(prefix))
             self._settings = [each for _, each in settings_in(model)]
-        except Exception as error:  # Annotations are code of the program.
+        except Exception as error:  # Resolving the model's annotations runs application code, which can raise anything.
             raise ValueError(str(error)) from error
         self._prefix, self._printing, self._warn = prefix, printing, warn
         self._variables: Variables | None = None
-        #: The key and the path of each `OrderedDict` of the file that has separate keys.
+        #: Maps the key of each `OrderedDict` in the file to its path, if the import would store its entries as separate keys.
         self.ordered_tables: dict[bytes, Path] = {}
-        #: Whether the format of the file has types, its document, and the comparison of its keys with that document.
+        #: Whether the file has keys and a format with typed values (JSON, TOML or YAML).
         self._has_types = False
+        #: The parsed file, if its format has typed values.
         self._parsed: dict[str, Any] | None = None
+        #: The differences between the settings from the keys and from the parsed file, or None if they were not compared.
         self._report_of_comparison: ComparisonReport | None = None
         if self._settings and library_version() < (2, 6):
             version = sys.modules["pydantic_settings"].__version__
             warn(f"the check needs pydantic-settings 2.6 or later, and this is {version}, so it may miss errors")
         for each in self._settings:
-            each.model_config["cli_parse_args"] = None  # The arguments that the program will get are unknown.
+            # Turn off the model's command line parsing, because the arguments that the application will get are unknown here.
+            each.model_config["cli_parse_args"] = None
             with _running_program(is_trial=True):
                 is_ignoring = ignores_arguments(each)
             if is_ignoring:
@@ -136,13 +156,14 @@ class ModelCheck:
             return self._variables.read(data)
 
     def has_placeholder_for(self, key: bytes) -> bool:
-        """Return whether the file has an empty line for this key, which the model ignores."""
+        """Return whether the .env file has a line with an empty value for this key, and the model ignores that line."""
         return self._variables is not None and self._variables.has_placeholder_for(_text(key[len(self._prefix) :]))
 
     def keys_to_store(self, values: Mapping[bytes, bytes], has_types: bool) -> dict[bytes, bytes]:
-        """Return the keys of a file, with JSON for each table that needs it, and compare them with the file for `check`.
+        """Return the keys to write for a file, with JSON in one key for each table that separate keys would distort.
 
-        All keys have their prefix. `has_types` is True for JSON, TOML and YAML.
+        This also compares the settings built from these keys with those built from the file, and saves the result for `check`.
+        All keys include the prefix. `has_types` is True for JSON, TOML and YAML.
         """
         self._has_types = has_types and bool(values)
         self._parsed = parsed_document(values.values()) if self._has_types else None
@@ -180,10 +201,11 @@ class ModelCheck:
         deleted: Collection[bytes] = (),
         leases: Mapping[bytes, int] = {},
     ) -> None:
-        """Report all wrong and unknown keys, and raise WrongKeys if there is one. All keys have their prefix.
+        """Validate the state after the import. Report each invalid or unknown key, and raise WrongKeys if there is any.
 
-        `kept` are the keys that only the store has, and `leases` are their leases. Those that are `expiring`, such as locks, need
-        not be known to the model. `deleted` are the keys that the import prunes.
+        All keys include the prefix. `of_file` holds the file's keys. `kept` holds the stored keys that are not in the file and
+        will stay, and `leases` holds their lease ids. `expiring` lists the keys that need not match a field of the model, such as
+        locks. `deleted` lists the keys that the import prunes.
         """
         with _running_program():
             findings = self._findings({**kept, **of_file}, leases)
@@ -251,7 +273,10 @@ class ModelCheck:
         )
 
     def _warn_of_types(self, findings: Findings, of_file: Mapping[bytes, bytes]) -> None:
-        """Warn of the documented differences. Without a comparison, that is each key whose text cannot tell its type."""
+        """Warn about the documented cases in which a value is read differently from the store than from the file.
+
+        If the keys could not be compared with the file, warn about every key whose type cannot be inferred from its text.
+        """
         tables = {_text(key) for key, value in of_file.items() if isinstance(value, Table)}
         doubts = {key: _TEXT_IN_TABLE if key in tables else doubt for key, doubt in findings.doubts.items()}
         report = self._report_of_comparison
@@ -259,18 +284,19 @@ class ModelCheck:
             self._warn(f"{key!r}: {text}")
 
     def _reordered_tables(self, findings: Findings, stored: Collection[str]) -> list[str]:
-        """Return the keys of the tables whose entries the program gets in another order than the file has."""
+        """Return the keys of the tables whose entries the application gets in a different order than the file has."""
         if self._parsed is None:
             return []
         paths = reordered_mappings(self._parsed, findings.conversion.document)
         keys = [_text(self._prefix) + "/".join(path) for path in paths]
         if self._report_of_comparison is None:
             return keys
-        # The comparison has seen only the file. JSON that stays in the store gives its own order to the keys below it.
+        # The comparison covered only the file's keys, so add the reordered tables whose own key stays in the store. The JSON in
+        # such a key imposes its order on the keys below it.
         return [*self._report_of_comparison.reordered(), *(key for key in keys if key in stored)]
 
     def _warn_of_local_values(self, values: Mapping[str, bytes], deleted: Collection[bytes], leases: Mapping[str, int]) -> None:
-        """Warn if the keys are only valid with something that the machines of the program may lack."""
+        """Warn if the settings are valid only with sources that the application's machines may lack, such as a local env_file."""
 
         def errors_with(*roles: Role) -> dict[tuple[str, ...], InvalidSettings]:
             with only_sources(self._settings, lambda role, _: role in roles):
@@ -290,17 +316,21 @@ class ModelCheck:
 
 
 def _is_harmful(hidden: str, other: str, of_file: Mapping[bytes, bytes], kept: Mapping[bytes, bytes]) -> bool:
-    """Return whether an import must stop because one key hides another."""
-    if hidden.startswith(f"{other}/"):  # A whole table is ignored.
+    """Return whether the import must fail because the key `other` takes precedence over the key `hidden`.
+
+    `of_file` holds the file's keys, and `kept` holds the keys that stay in the store. False means that a warning is enough.
+    """
+    if hidden.startswith(f"{other}/"):  # A single value at `other` makes the model ignore the whole table below it.
         return True
     key, other_key = (each.encode("utf-8", "surrogateescape") for each in (hidden, other))
     if key not in of_file or other_key not in kept:
         return False
-    # An empty table deletes no entries without --prune, and two names of one field may have the same value.
+    # A stored key hides a key of the file. That is harmless in two cases. First, the file's value is an empty table, which is not
+    # meant to delete entries without --prune. Second, the keys are two names of one field, and have the same value.
     is_other_name = not other.startswith(f"{hidden}/")
     return of_file[key] != b"{}" and not (is_other_name and of_file[key] == kept[other_key])
 
 
 def _text(key: bytes) -> str:
-    """Return a key as a mirror names it."""
+    """Decode a key to a string in the same way as a mirror does."""
     return key.decode("utf-8", "surrogateescape")

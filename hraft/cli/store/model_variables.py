@@ -1,4 +1,7 @@
-"""Turns the lines of an .env file into the keys of a model. For a `BaseSettings`, its own sources say what each line means."""
+"""Converts the lines of an .env file into keys for a settings model, for `hraft import --model`.
+
+For a pydantic `BaseSettings`, each line is passed to the model's own settings sources to find out which field it sets.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +42,10 @@ class _Line(NamedTuple):
 
 
 def settings_in(model: Any, path: Path = (), outer: tuple[Any, ...] = ()) -> Iterator[tuple[Path, Any]]:
-    """Return each `BaseSettings` that an instance of a model is or always contains, outer ones first."""
+    """Yield (field path, class) for `model` if it is a `BaseSettings`, and for each `BaseSettings` that it always contains.
+
+    Outer classes come first. `outer` holds the enclosing models, which stops the recursion for a model that contains itself.
+    """
     if is_settings(model):
         yield path, model
     for field in fields_of(model):
@@ -49,25 +55,27 @@ def settings_in(model: Any, path: Path = (), outer: tuple[Any, ...] = ()) -> Ite
 
 
 class _Settings:
-    """A `BaseSettings` at its place in the model, with the sources that would get the lines of a file."""
+    """A `BaseSettings` class at `path` in the model, with its pydantic settings sources that would read the .env file."""
 
     def __init__(self, path: Path, model: Any) -> None:
         self.path, self.model = path, model
         self._names = {name: field.names[0] for field in fields_of(model) for name in field.names}
-        #: The fields that a source has returned under an unusual name, if other sources can add to their keys or override them.
+        #: The paths of the fields that a settings source has returned under an alias other than the field's first name. A field
+        #: is recorded only if other sources can merge with its keys or override them, because only then does the name matter.
         self.renamed: set[Path] = set()
         self._sources = sources_of(model)
         self._of_environment = [each for role, each in self._sources if role is Role.ENVIRONMENT]
-        # Compose and systemd pass a file as the environment.
+        # If the model has no .env source, use its environment sources, because Docker Compose and systemd pass an .env file to
+        # the application as environment variables.
         self.readers = [each for role, each in self._sources if role is Role.ENV_FILE] or self._of_environment
 
     def option(self, name: str) -> Any:
         return getattr(self.readers[0], name, None)
 
     def read(self, variables: Mapping[str, str]) -> dict[str, Any] | None:
-        """Return what the model collects from these variables, or None if it cannot read them."""
+        """Return the field values that the model's sources read from these variables, or None if the sources fail on them."""
         for sources in filter(None, (self.readers, self._of_environment)):
-            with suppress(Exception):  # Sources can be code of the program.
+            with suppress(Exception):  # A custom source is application code, which can raise anything.
                 documents = [self._with_usual_names(read_variables(each, variables)) for each in reversed(sources)]
                 return {name: value for document in documents for name, value in document.items()}
         return None
@@ -76,14 +84,21 @@ class _Settings:
         return name in self._names or (not self.path and pydantic_config(self.model).get("extra") == "allow")
 
     def mistakes_for_field(self, name: str) -> bool:
-        """Return whether an extra value of a file would fill a field if it were a key, because arguments may have any case."""
+        """Return whether `name` is an extra (undeclared) value in the file, but would set a declared field as a key.
+
+        Keys reach the model as constructor arguments, which pydantic-settings may match to fields regardless of case.
+        """
         if name in self._names or name.lower() not in map(str.lower, self._names):
             return False
         with only_sources([self.model], lambda role, _: role is Role.ARGUMENTS):
             return name not in collected(self.model, {name: ""})
 
     def rivals(self) -> Iterator[tuple[str, dict[str, Any]]]:
-        """Return the names and documents of the sources that rank between the file and the keys."""
+        """Yield (name, values) for each settings source whose priority lies between the .env file and the keys.
+
+        Keys reach the model as constructor arguments. So moving a value from the file into a key reverses its precedence relative
+        to these sources.
+        """
         ranks = [rank for rank, (role, each) in enumerate(self._sources) if each is self.readers[0] or role is Role.ARGUMENTS]
         for _, source in self._sources[ranks[0] + 1 : ranks[-1]]:
             with suppress(Exception):
@@ -91,7 +106,7 @@ class _Settings:
                 yield name, self.placed(self._with_usual_names(source()))
 
     def placed(self, document: dict[str, Any]) -> dict[str, Any]:
-        """Return a document of these settings as one of the whole model."""
+        """Nest `document` under `self.path`, so that its paths start at the top-level model."""
         for name in reversed(self.path):
             document = {name: document}
         return document
@@ -105,25 +120,28 @@ class _Settings:
 
 
 class Variables:
-    """Reads one .env file for a model, and warns of each line that the model would treat differently."""
+    """Converts one .env file into keys for a model, and warns where the keys would behave differently than the file."""
 
     def __init__(self, reader: SettingsReader[Any], warn: Warn) -> None:
         self._reader, self._warn = reader, warn
         self._all = [each for found in settings_in(reader.model) if (each := _Settings(*found)).readers]
         self._top = next((each for each in self._all if not each.path), None)
         self._entries: list[Entry] = []
-        #: The line of each key, and the lines that a source has read.
+        #: Maps each key to the line of the file that sets it.
         self._lines: dict[str, _Line] = {}
+        #: The lines that a settings source of the model has read.
         self._taken: set[_Line] = set()
+        #: The lines that the model ignores because their value is empty, by the key that each would set.
         self._placeholders: dict[str, _Line] = {}
-        #: The lines that are left out, by the keys that they may be meant for.
+        #: The lines that are not imported, by the key that each was probably meant to set.
         self._left_out: dict[str, _Line] = {}
-        #: What the sources say at the places of the keys.
+        #: The value that pydantic's own sources read from the file, for the path of each key.
         self._expected: dict[Path, object] = {}
 
     def read(self, data: bytes) -> list[Entry]:
         """Return the keys of the file. Raises ValueError."""
-        if self._all and library_version() < (2, 2):  # It lacks what `parsed_variables` calls.
+        # pydantic-settings before 2.2 lacks the function that `parsed_variables` calls.
+        if self._all and library_version() < (2, 2):
             raise ValueError("this version of pydantic-settings cannot read it for the model; install 2.6 or later")
         encoding = self._top.option("env_file_encoding") if self._top else None
         text = text_of_file(data, encoding)
@@ -148,13 +166,16 @@ class Variables:
         return self._entries
 
     def line_of(self, key: str) -> str | None:
-        """Return the place of the line that has set a key without its prefix, or the JSON that contains it."""
+        """Return the location of the line that sets `key`, or that sets a JSON value containing it. Return None if no line does.
+
+        `key` is given without the prefix.
+        """
         while key and key not in self._lines:
             key = key.rpartition("/")[0]
         return self._lines[key].where if key in self._lines else None
 
     def check_deletions(self, keys: Collection[str]) -> None:
-        """Raise ValueError if a key would be pruned because of a line that is left out."""
+        """Raise ValueError if one of `keys`, which --prune would delete, was probably meant by a line that is not imported."""
         for key in keys:
             if line := self._left_out.get(key):
                 raise ValueError(f"{line} is left out, so --prune would delete {quoted(key)}; correct it, or use `hraft del`")
@@ -163,7 +184,10 @@ class Variables:
         return key in self._placeholders
 
     def compare(self, values: Mapping[str, bytes]) -> None:
-        """Warn where a mirror of these valid keys would have another value than the model reads from the file."""
+        """Warn about each setting that a mirror would read differently from `values` than the model reads from the .env file.
+
+        `values` holds the keys after the import, which have passed validation.
+        """
         for key, line in self._placeholders.items():
             if values.get(key) == b"":
                 self._warn(f"{line} is ignored, but the empty key {quoted(key)} hides the environment; --prune deletes it")
@@ -178,7 +202,10 @@ class Variables:
                 self._warn(f"{line} leaves {quoted(key)} as the default instance has it; pydantic alone would reset it")
 
     def _read_with(self, settings: _Settings, lines: list[_Line], outer: list[dict[str, Any]]) -> dict[str, Any]:
-        """Add the keys that a `BaseSettings` reads, and return its document. The `outer` documents take precedence."""
+        """Add a key for each field that one `BaseSettings` class reads from `lines`, and return the values that the class reads.
+
+        `outer` holds the results for the classes that were handled earlier, such as enclosing ones. Their values take precedence.
+        """
         constant = settings.read({}) or {}
         readings = [(line, found) for line in lines if (found := settings.read({line.name: line.text})) is not None]
         whole = settings.placed(settings.read({line.name: line.text for line, _ in readings}) or {})
@@ -190,7 +217,9 @@ class Variables:
                     self._taken.add(line)
                 elif settings.takes(name) and constant.get(name, MISSING) != value:
                     inner = _only_path(value)
-                    inner = inner[: max(0, len(inner) - len(_only_path(decoded(line.text.strip()))))]  # JSON stays in one key.
+                    # If the line's value is JSON, drop the part of the path that leads into the JSON, so that it stays in one
+                    # key.
+                    inner = inner[: max(0, len(inner) - len(_only_path(decoded(line.text.strip()))))]
                     places.setdefault((*settings.path, name, *inner), []).append((line, value_at(value, inner)))
         file, top_file = settings.option("env_file"), self._top and self._top.option("env_file")
         is_its_file = not settings.path or (file and (not top_file or str(top_file) == str(file)))
@@ -214,7 +243,10 @@ class Variables:
         return whole
 
     def _read_without_source(self, line: _Line) -> None:
-        """Add or skip a line that fills no field in pydantic-settings. PAGE_SIZE and DB__HOST have a meaning for all models."""
+        """Add a key for a line that no pydantic-settings source has read, or skip the line.
+
+        Names such as PAGE_SIZE and DB__HOST map to keys for every kind of model, even one that is not a `BaseSettings`.
+        """
         key = line.name if "/" in line.name else self._reader.key_for_variable(line.name)
         model: type = self._reader.model
         is_field = any(key.partition("/")[0] in field.names for field in fields_of(model))
@@ -226,7 +258,8 @@ class Variables:
             return
         start, found = self._top.option("env_prefix"), self._top.read({line.name: line.text})
         is_strict = pydantic_config(self._reader.model).get("extra") == "forbid"
-        # A file can be shared with other programs, unless the model forbids that and no line has its prefix.
+        # Decide whether the line is meant for this model, because other programs may share the file. It is if its name has a
+        # slash or the model's `env_prefix`. It also is if the model forbids extra values and has read no line of the file.
         is_own = "/" in line.name or line.name.lower().startswith(start.lower()) or (is_strict and not self._taken)
         if is_field and (is_own or found is None) and self._lines.get(key) not in self._taken:
             self._warn(f"{line} sets {quoted(key)}, although pydantic alone would ignore or refuse this line")
@@ -234,7 +267,8 @@ class Variables:
         elif found is None:
             raise ValueError(f"{line} has a value that the model cannot read; write a list or an object as JSON")
         elif is_strict and found and not is_field:
-            self._add(key, line.text.encode(), line)  # The check reports all unknown keys together.
+            # Add the key although it is unknown, so that `ModelCheck.check` reports all unknown keys together.
+            self._add(key, line.text.encode(), line)
         else:
             nearest = self._reader.nearest_field(key) if is_own and not is_field else None
             hint = f"; did you mean the field {nearest!r}?" if nearest else "" if is_own else f"; its env_prefix is {start!r}"
@@ -251,7 +285,10 @@ class Variables:
         self._entries.append((key.encode(), value, line.where))
 
     def _warn_of_environment(self) -> None:
-        """The environment takes precedence over a file, but not over keys."""
+        """Warn about lines that interact differently with the environment once they are keys.
+
+        The environment takes precedence over an .env file, but not over keys.
+        """
         rivals = [rival for settings in self._all for rival in settings.rivals()]
         for key, line in self._lines.items():
             path = tuple(key.split("/"))
@@ -267,7 +304,7 @@ class Variables:
 
 
 def _only_path(document: object) -> Path:
-    """Return the names that lead into a document as long as there is no choice."""
+    """Return the path that leads down through nested dicts for as long as each has exactly one entry."""
     names = []
     while isinstance(document, dict) and len(document) == 1 and isinstance(name := next(iter(document)), str):
         names.append(name)
@@ -276,7 +313,10 @@ def _only_path(document: object) -> Path:
 
 
 def _stored(value: object, text: str) -> bytes:
-    """Return the value of a key for what a source has made of a text. The text stays if it says the same."""
+    """Return the bytes to store for `value`, which a settings source has parsed from the line's `text`.
+
+    The original text is kept if it represents the same value.
+    """
     value = value.value if isinstance(value, Enum) else value
     if value is None:
         return NonString(b"null")

@@ -1,4 +1,4 @@
-"""An import that depends on the other keys of its prefix, because it prunes them or checks them with a model."""
+"""Implements `hraft import` with --prune or --model, which must also read the stored keys that the file does not set."""
 
 from __future__ import annotations
 
@@ -35,18 +35,23 @@ _ATTEMPTS_COUNT: Final = 5
 
 
 class Plan(NamedTuple):
-    """What an import has to do, and the comparisons that are true as long as that is right."""
+    """The writes and deletions of an import, with transaction guards that fail if other clients make the plan stale."""
 
-    #: Each with "new" or "changed".
+    #: The keys to write, each labelled "new" or "changed".
     changes: list[tuple[str, Put]]
     deletions: list[bytes]
     guards: list[Comparison]
-    #: Whether the guards notice each change that matters. A transaction can compare only so many keys.
+    #: Whether `guards` detect every concurrent change that matters. It is False if the prefix has more keys than one transaction
+    #: can compare.
     is_guarded: bool
 
 
 class PrefixImport:
-    """Sets the keys of a file, which have their prefix. Marks and keys that expire are never pruned."""
+    """Imports a file with --prune or --model, where the result depends on the other stored keys with the prefix.
+
+    `plan` reads the prefix and computes the changes. `write` applies them, and plans again if another client has interfered. The
+    keys in `values` include the prefix. Job checkpoints and keys that expire are never pruned.
+    """
 
     def __init__(
         self,
@@ -64,7 +69,10 @@ class PrefixImport:
         self._permitted: set[bytes] = set()
 
     async def plan(self, client: Client) -> Plan:
-        """Read the prefix, and check the state that it would have. Raises Forbidden or WrongKeys, and writes nothing."""
+        """Read the prefix, validate the state that the import would leave, and return the plan. Nothing is written.
+
+        Raises Forbidden or WrongKeys.
+        """
         pairs, revision = await read_prefix(self._session, client, self._prefix, "import", self._warn)
         present = {pair.key: (pair.value, pair.lease) for pair in pairs}
         values = self._values
@@ -81,7 +89,9 @@ class PrefixImport:
         others = [pair for pair in pairs if pair.key not in self._values]
         marks = [pair.key for pair in others if pair.lease is None and is_checkpoint(pair.key, pair.value)]
         spared = {*marks, *(pair.key for pair in others if pair.lease is not None)}
-        if self._model is not None:  # The real value of a placeholder may have been set by hand.
+        # Do not prune a non-empty key that is an empty placeholder line in the .env file. Its real value may have been set by
+        # hand.
+        if self._model is not None:
             spared |= {pair.key for pair in others if pair.value and self._model.has_placeholder_for(pair.key)}
         replaced = replaced_keys_of(self._values)
         deletions = [pair.key for pair in others if (self._is_pruning or pair.key in replaced) and pair.key not in spared]
@@ -101,7 +111,8 @@ class PrefixImport:
         self._model.check(values, kept, spared, [key for key in deletions if key not in replaced], leases)
         if len(pairs) > limits.TRANSACTION_KEYS_COUNT - 2 * limits.TRANSACTION_OPERATIONS_COUNT:
             return Plan(changes, deletions, guards, is_guarded=False)
-        # The comparison of a prefix sees only the keys that exist, so each key that must stay needs its own.
+        # A comparison on a prefix covers only existing keys, so it misses deletions. Each key that must stay therefore gets its
+        # own guard, which checks that the key still exists.
         staying = [*kept, *(key for key, value in values.items() if present.get(key) == (value, None))]
         guards = [Compare(self._prefix, is_prefix=True).mod_revision < revision + 1]
         guards += [Compare(key).version > 0 for key in staying]
@@ -109,9 +120,10 @@ class PrefixImport:
         return Plan(changes, deletions, guards[:most_count], is_guarded=len(guards) <= most_count)
 
     async def write(self, client: Client, on_change: OnChange) -> tuple[int, int]:
-        """Return the numbers of keys that were set and deleted. Raises like `plan` and `write_keys`.
+        """Execute the import, and return the number of written keys and the number of deleted keys.
 
-        If the guards cannot vouch for the result, the prefix is read and checked again afterwards.
+        If the transaction's guards cannot rule out a concurrent change, the prefix is read and validated again after the write.
+        Raises Forbidden or WrongKeys like `plan`, and PartlyWritten if a key may have changed before an error.
         """
         changed: set[str | bytes] = set()
         deleted_count = 0
@@ -131,7 +143,11 @@ class PrefixImport:
             raise HraftError(f"other clients have changed keys with the prefix during each of {_ATTEMPTS_COUNT} attempts")
 
     async def _execute(self, client: Client, plan: Plan, tally: Tally, on_change: OnChange) -> tuple[int | None, bool]:
-        """Return the number of deleted keys, or None if a guard has failed, and whether the result is what was checked."""
+        """Apply a plan, and return (number of deleted keys, is_guarded).
+
+        The number is None if a guard failed, so that nothing was written. `is_guarded` is True if the guards ensure that the
+        resulting state is the one that `plan` validated.
+        """
         puts = [put for _, put in plan.changes]
         operations: list[Put | Delete] = [*puts, *map(Delete, plan.deletions)]
         if not fits_into_transaction(operations, plan.guards):

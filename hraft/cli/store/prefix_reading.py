@@ -17,7 +17,7 @@ from hraft.errors import HraftError
 
 
 async def read_prefix(session: Session, client: Client, prefix: bytes, work: str, warn: Warn) -> tuple[list[KeyValue], int]:
-    """Return the keys and their revision. `work` is "export" or "import", for messages."""
+    """Return all keys with a prefix, and the revision at which they were read. `work` is "export" or "import", for messages."""
     found: list[KeyValue] = []
     page = first = await client.get_many(prefix)
     is_mixed = False
@@ -39,12 +39,15 @@ async def read_prefix(session: Session, client: Client, prefix: bytes, work: str
 
 
 async def page_at(client: Client, prefix: bytes, revision: int, **options: Any) -> Page:
-    """Return a page as it was at a revision that the user has chosen. The options are those of `get_many`."""
+    """Return one page of the keys with a prefix, as they were at `revision`. `options` are passed to `get_many`."""
     try:
-        # Nodes do not take revision 0, the empty store. If the history lacks revision 1, an empty result would only do harm.
+        # Nodes reject revision 0 (the empty store). For revision 0, read revision 1 instead, and return the page without its
+        # keys. If the history no longer has revision 1, the read fails on purpose, because an empty result would then only do
+        # harm: importing it with --prune would delete the current keys.
         page = await client.get_many(prefix, revision=max(revision, 1), **options)
     except Refused as error:
-        if isinstance(error, Compacted) and "--from-backup" not in error.detail:  # Nodes up to hraft 0.4 do not name it.
+        # Suggest --from-backup, unless the node's message already does. Nodes up to hraft 0.4 do not mention it.
+        if isinstance(error, Compacted) and "--from-backup" not in error.detail:
             reason = "`hraft export --from-backup FILE` reads the keys of a backup"
         elif error.code == "bad_request" and "unknown parameter 'revision'" in error.detail:
             reason = "--revision needs nodes of hraft 0.3 or later, unlike `hraft export --from-backup FILE`"
@@ -55,7 +58,7 @@ async def page_at(client: Client, prefix: bytes, revision: int, **options: Any) 
 
 
 async def items_at(client: Client, prefix: bytes, revision: int, **options: Any) -> AsyncIterator[KeyValue]:
-    """Yield the keys of all pages of `page_at`."""
+    """Yield all keys with a prefix as they were at `revision`, reading them page by page."""
     after = None
     while True:
         page = await page_at(client, prefix, revision, after=after, **options)
@@ -71,4 +74,4 @@ async def _next_page(client: Client, prefix: bytes, after: bytes, revision: int)
     except Refused as error:
         if error.code != "bad_request":
             raise
-    return await client.get_many(prefix, after=after)  # hraft 0.2 does not have the parameter.
+    return await client.get_many(prefix, after=after)  # Retry without `revision`, which nodes of hraft 0.2 reject.

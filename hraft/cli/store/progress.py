@@ -11,13 +11,13 @@ import click
 
 from hraft.cli.printing import Printing
 
-#: Fewer keys take only a moment.
+#: No progress bar is shown for fewer keys than this, because they take only a moment.
 _LEAST_KEYS_COUNT: Final = 1000
 
 
 @contextmanager
 def progress(printing: Printing, label: str, keys_count: int) -> Iterator[Callable[[int], None]]:
-    """Show a bar if stderr is a terminal. The block calls the result with each number of keys that it has finished."""
+    """Show a progress bar if stderr is a terminal. Yield a function that advances the bar by a number of finished keys."""
     is_hidden = printing.is_json or keys_count < _LEAST_KEYS_COUNT or not sys.stderr.isatty()
     with click.progressbar(length=keys_count, label=label, show_pos=True, width=20, file=sys.stderr, hidden=is_hidden) as bar:
         yield bar.update

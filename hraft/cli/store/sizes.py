@@ -1,4 +1,4 @@
-"""The subcommand du: which prefixes fill the store."""
+"""The subcommand du, which lists the prefixes that use the most space in the store."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from hraft.errors import HraftError
 
 
 class Group(NamedTuple):
-    """All keys with a prefix, or a single key."""
+    """One row of `hraft du`: the totals for all keys with a prefix, or for a single key."""
 
     name: bytes
     keys_count: int
@@ -32,11 +32,11 @@ class Group(NamedTuple):
 def largest_prefixes(session: Session, prefix: str, limit: int, level: str) -> None:
     """List the largest prefixes below PREFIX, with their number of keys and their bytes as the quota counts them.
 
-    A prefix ends with the next / or colon. Other keys are grouped by their first word, such as session- for session-17. A row
-    with one key shows that key. Only the keys that the user may read are counted.
+    Keys are grouped up to the next / or colon after PREFIX. Keys without either are grouped by their first word, such as session-
+    for session-17. A row with one key shows that key. Only the keys that the user may read are counted.
 
-    A row counts all keys that begin with its prefix, so a row `job` for `job1` and `job2` also includes `jobs/`. The sums are
-    approximate if keys change meanwhile.
+    A row counts all keys that begin with its prefix. For example, if `job1` and `job2` form the row `job`, that row also includes
+    the keys below `jobs/`. The sums are approximate if keys change while the command runs.
     """
     groups = sorted(session.run(lambda client: _read(client, bytes_of(prefix), level)), key=lambda group: -group.size_bytes)
     printing, largest = session.printing, groups[:limit]
@@ -55,7 +55,7 @@ def largest_prefixes(session: Session, prefix: str, limit: int, level: str) -> N
 
 
 async def _read(client: Client, prefix: bytes, level: str) -> list[Group]:
-    """Add up all pages."""
+    """Read all pages of `GET /v1/sizes`, and return the totals of each group of keys."""
     counts: Counter[bytes] = Counter()
     sizes: Counter[bytes] = Counter()
     after = b""
@@ -79,7 +79,10 @@ async def _read(client: Client, prefix: bytes, level: str) -> list[Group]:
 
 
 def _without_overlap(groups: list[Group]) -> list[Group]:
-    """Add each group to an earlier one that is its prefix. So a row counts all that `hraft del --prefix` would delete."""
+    """Merge each group into a preceding group whose name is a prefix of its name. `groups` must be sorted by name.
+
+    Each row then counts all keys that `hraft del --prefix` would delete for the row's name.
+    """
     joined: list[Group] = []
     for group in groups:
         if joined and joined[-1].keys_count > 1 and group.name.startswith(joined[-1].name):

@@ -1,4 +1,4 @@
-"""Stores a mapping as JSON in one key if its separate keys would give the model another value than the file does."""
+"""Stores a mapping as JSON in one key if separate keys would give the settings model a different value than the file does."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from hraft.client.mirrors.settings.reader import Findings
 
 
 class Candidate(NamedTuple):
-    """One way to store a file, and what a mirror makes of it."""
+    """One way to store a file as keys (`values`), with the results of validating these keys and comparing them with the file."""
 
     values: dict[bytes, bytes]
     findings: Findings
-    #: None if the model's library cannot build the file by itself.
+    #: The comparison with the file, or None if the model's library cannot build an instance directly from the file.
     comparison: FileComparison | None
-    #: Each `OrderedDict` that loses its order.
+    #: The path of each `OrderedDict` that would lose the file's order.
     unordered: list[Path]
 
     @property
     def faults(self) -> tuple[int, int]:
-        """The number of keys that the model refuses, and the number of wrong values."""
+        """The number of validation errors, and the number of values that differ from the file. Lower is better."""
         return len(self.findings.errors), len(self.unordered) + len(self.comparison.wrong if self.comparison else ())
 
 
@@ -36,9 +36,10 @@ def with_surviving_tables(
     prefix: bytes,
     findings_of: Callable[[Mapping[bytes, bytes]], Findings],
 ) -> Candidate:
-    """Return the keys of a parsed file with JSON for the mappings that need it, and their comparison with the file.
+    """Return the best way to store a parsed file: its keys, with JSON for the mappings that need it, and their comparison.
 
-    `findings_of` reads keys as a mirror would. A table becomes JSON only if that leaves fewer faults than before.
+    `findings_of` validates keys as a mirror would. Mappings are converted to JSON in rounds, and a round is kept only if it
+    reduces `Candidate.faults`.
     """
 
     def candidate(keys: dict[bytes, bytes]) -> Candidate:
@@ -64,7 +65,11 @@ def with_surviving_tables(
 
 
 def _suspect_tables(parsed: dict[str, Any], candidate: Candidate) -> set[Path]:
-    """Return the innermost mapping around each input that may have caused a wrong value."""
+    """Return the paths of the mappings that storing as JSON might fix.
+
+    These are each `OrderedDict` that loses its order, and the innermost mapping around each input that may have caused a wrong
+    value.
+    """
     tables = set(candidate.unordered)
     models = candidate.findings.conversion.document.models
     for causes in candidate.comparison.wrong.values() if candidate.comparison else ():
