@@ -32,27 +32,31 @@ from hraft.kv.users import User
 from hraft.net.certificates import is_anothers
 from hraft.net.secrets import WRITABLE_BY_OTHERS, exposure
 
-#: Length of an Authorization header.
+#: The maximum length of an Authorization header.
 LOGIN_BYTES = 2048
-#: Correct and wrong logins that are cached, so that a password is not hashed for each request.
+#: The size of each of the two login caches (successful and failed), which avoid hashing a password for each request.
 LOGINS_KEPT_COUNT = 4096
-#: Passwords that wait to be hashed, in all and for one client.
+#: The most passwords that can be queued for hashing.
 LOGINS_WAITING_COUNT = 64
+#: The most login checks that one client address can have pending before its next password is rejected.
 LOGINS_WAITING_PER_CLIENT_COUNT = 8
-#: Failed logins before a client has to wait, and the seconds after which one of them is forgiven: for one user from one address,
-#: and for one address. A login that is cached as valid never waits.
+#: The rate limit for one user name from one address: after COUNT failed logins, the client has to wait, and one failure expires
+#: every SECONDS. A login that is cached as valid never waits.
 FAILED_LOGINS_OF_USER_COUNT, FAILED_LOGIN_OF_USER_SECONDS = 10, 6.0
+#: The same kind of rate limit for all failed logins from one address, regardless of the user name.
 FAILED_LOGINS_OF_ADDRESS_COUNT, FAILED_LOGIN_OF_ADDRESS_SECONDS = 50, 2.0
-#: How long a wrong password moves its address back in the queue. Much longer than the above: in a flood from many addresses, each
-#: of them has its turn only now and then, and must not look clean by that time.
+#: How long a wrong password lowers the priority of its address in the password hashing queue. This is much longer than the rate
+#: limits above. In an attack from many addresses, each address gets a password checked only rarely, and its last failure must
+#: still count at its next attempt.
 WRONG_PASSWORD_SECONDS = 600.0
-#: How often a failed login of an address is logged at most.
+#: The minimum time between two log messages about failed logins from the same address.
 FAILED_LOGIN_LOG_SECONDS = 60.0
-#: Addresses, and users at addresses, whose failures are counted. When there are more, the oldest is forgotten.
+#: The most addresses, or (address, user) pairs, whose failed logins are tracked. Beyond that, the oldest entry is evicted.
 FAILED_LOGINS_KEPT_COUNT = 8192
-#: A node whose state may be older than this asks the leader before it lets a user of the cluster in, who may have been removed.
+#: How stale a node's copy of the users in the replicated store may be. If the copy may be older, the node checks with the leader
+#: before it authenticates such a user, because the user may have been removed.
 USERS_AGE_SECONDS = 1.0
-#: How often the user file is checked for changes. A changed file is read when it has not changed for as long.
+#: The interval at which the user file is polled. A changed file is read once it has stayed unchanged for one interval.
 USER_FILE_LOOK_SECONDS = 1.0
 
 
@@ -63,7 +67,10 @@ USER_FILE_LOOK_SECONDS = 1.0
 
 
 class _Counts:
-    """A count for each key, which decreases by one every `seconds_each`. Keeps only the most recent keys."""
+    """A leaky bucket for each key: a count that decreases by one every `seconds_each` seconds, with the limit `most`.
+
+    Only the most recently counted keys are kept.
+    """
 
     def __init__(self, most: int, seconds_each: float) -> None:
         self._most = most
@@ -85,9 +92,10 @@ class _Counts:
 
 
 class FailedLogins:
-    """Counts failed logins. An attempt counts when it begins, so that parallel attempts have no advantage.
+    """Counts failed logins, to rate-limit password guessing.
 
-    `was_right` removes an attempt that succeeded.
+    `begun` counts each attempt as a failure when it starts, so that parallel attempts cannot bypass the limit. `was_right` undoes
+    that count if the attempt succeeds.
     """
 
     def __init__(self, seconds: Callable[[], float]) -> None:
@@ -103,15 +111,18 @@ class FailedLogins:
         return max(self._of_users.wait_seconds((network, user), now), self._of_addresses.wait_seconds(network, now))
 
     def failures_count(self, address: str) -> int:
-        """Return the logins of an address that have turned out to be wrong, and are not forgiven yet."""
+        """Return the number of recent failed logins from an address. One failure expires every WRONG_PASSWORD_SECONDS."""
         return ceil(self._wrong.count(_network(address), self._seconds()))
 
     def was_wrong(self, address: str) -> None:
-        """Count a login for `failures_count`."""
+        """Record that a login from this address has failed, which increases its `failures_count`."""
         self._wrong.add(_network(address), self._seconds())
 
     def is_to_be_logged(self, address: str) -> bool:
-        """Whether no failure of this address was logged recently. The caller logs it."""
+        """Return whether the caller should log a failed login, which is when none was logged for this address recently.
+
+        A True result is recorded as a logged failure.
+        """
         now, network = self._seconds(), _network(address)
         if self._logged.count(network, now):
             return False
@@ -144,8 +155,9 @@ def _network(address: str) -> Hashable:
 
 # --- password queue ---------------------------------------------------------------------------------
 #
-# A password hash takes about 50 ms in a thread, so an attack from many addresses fills any queue. Clients without failed logins
-# therefore come first, and when the queue is full, they replace the client with the most failures.
+# A password hash takes about 50 ms in a thread, so an attack from many addresses can fill a queue of any size. Therefore, the
+# clients with the fewest failed logins are served first. When the queue is full, a new client evicts the queued client with the
+# most failures, provided that the new client has fewer.
 
 
 #: Runs a function in a worker thread; see `hraft.server.worker.WorkerThread`.
@@ -170,7 +182,7 @@ class PasswordQueue:
     def __init__(self, run_in_thread: RunInThread, size: int) -> None:
         self._run_in_thread = run_in_thread
         self._size = size
-        #: In order of arrival. The thread also removes calls from it.
+        #: The queued calls, in order of arrival. Guarded by `_lock`, because the worker thread also removes calls.
         self._waiting: list[_Waiting] = []
         self._lock = Lock()
 
@@ -180,7 +192,10 @@ class PasswordQueue:
             return len(self._waiting) < self._size or self._worst().failures_count > failures_count
 
     def run(self, failures_count: int, function: Callable[..., Any], *arguments: Any) -> Deferred[Any]:
-        """Call a function in the thread. Requires `has_room`. Fails with LoginsBusy if another call takes its place."""
+        """Queue a call for the worker thread, and return a Deferred of its result. The caller must check `has_room` first.
+
+        The Deferred fails with LoginsBusy if the call is evicted by a client with fewer failed logins.
+        """
         new, replaced = _Waiting(failures_count, function, arguments), None
         with self._lock:
             if len(self._waiting) >= self._size:
@@ -190,16 +205,16 @@ class PasswordQueue:
         if replaced is None:
             self._run_in_thread(self._run_next).addCallbacks(_tell, self._failed, errbackArgs=(new,))
         else:
-            # The thread has one job for each place in the queue, and will find the new call there.
+            # Do not submit another `_run_next` job. The thread has one job for each queued call, and that number has not changed.
             replaced.result.errback(LoginsBusy("too many wrong passwords are being checked; try again"))
         return new.result
 
     def _worst(self) -> _Waiting:
-        """Return the most recent call with the most failures."""
+        """Return the call to evict: the one with the highest `failures_count`, and among those the most recent."""
         return max(reversed(self._waiting), key=lambda waiting: waiting.failures_count)
 
     def _run_next(self) -> tuple[_Waiting, Any]:
-        """Run the next call. Called in the thread."""
+        """Run the queued call with the lowest `failures_count`, and return it with its result or Failure. Runs in the thread."""
         with self._lock:
             first = min(self._waiting, key=lambda waiting: waiting.failures_count)
             self._waiting.remove(first)
@@ -238,30 +253,37 @@ _Value = TypeVar("_Value")
 
 
 class Unconfirmed(msgspec.Struct, frozen=True):
-    """A user of the cluster at a node that could not ask the leader. The user may have been removed or changed long ago."""
+    """A login that matched a user in the node's copy of the replicated store, while the node could not reach the leader.
+
+    The copy may be stale, so the user may have been removed or changed long ago.
+    """
 
     user: User
 
 
 class Logins:
-    """Authenticates the users of a node: those in its file, and those of the cluster. `seconds` is a monotonic clock.
+    """Authenticates requests against the node's user file, and against the cluster users, which are in the replicated store.
 
-    If both have a user with the same name, the one in the file counts. So an operator who has lost the password of an admin can
-    use the file to log in again.
+    If both have a user with the same name, the user in the file takes precedence. So an operator who has lost an admin password
+    can use the file to log in again.
+
+    `seconds` is a monotonic clock.
     """
 
     def __init__(self, users: Mapping[str, User], run_in_thread: RunInThread, seconds: Callable[[], float]) -> None:
         self._passwords = PasswordQueue(run_in_thread, LOGINS_WAITING_COUNT)
         self._failed = FailedLogins(seconds)
-        #: Wrong tokens do not delay logins: 256 bits cannot be guessed, and a program with an old token must not block others.
+        #: Failed token logins are counted separately, and are not rate-limited. A 256-bit token cannot be guessed, and a client
+        #: with an outdated token must not block other clients at its address.
         self._failed_tokens = FailedLogins(seconds)
         self._key = secrets.token_bytes(32)
-        #: Digest of a header -> its user, and the requests that wait for the first check of a header.
+        #: The cache of successful logins, which maps the digest of an Authorization header to its user.
         self._right: dict[bytes, User] = {}
-        #: Wrong passwords: the network of the client, and the digest of the header. A program that repeats an old password counts
-        #: once, or it would keep out the others at its address. Per network, because the response is faster the second time, and
-        #: would tell others which passwords were tried.
+        #: The cache of wrong passwords, as (client network, header digest). A client that keeps sending an outdated password thus
+        #: counts as one failure, and does not lock out the other clients at its address. The key includes the network because a
+        #: cache hit is faster, and that timing would show other networks which passwords have been tried.
         self._wrong: dict[tuple[Hashable, bytes], None] = {}
+        #: For each header digest that is being checked, the requests that wait for the result.
         self._under_way: dict[bytes, list[Deferred[User]]] = {}
         self._waiting: Counter[str] = Counter()
         self._observers: list[Callable[[Mapping[str, User]], object]] = []
@@ -270,27 +292,32 @@ class Logins:
         self.replace(users)
 
     def replace(self, users: Mapping[str, User]) -> None:
-        """Replace the users in the file."""
+        """Replace the users that come from the user file. The file itself is not written."""
         self.file_users = users
-        #: Members can compare it.
+        #: Reported in the node's status, so that `hraft doctor` can check that all members have the same user file.
         self.users_hash = hash_of(users)
         self._replaced()
 
     def follow(self, catch_up: Callable[[float], Deferred[bool] | None]) -> None:
-        """Use the users of the cluster, which `replace_cluster_users` sets.
+        """Set the function that brings the cluster users up to date. The users themselves arrive by `replace_cluster_users`.
 
-        `catch_up(age_seconds)` returns None if they were up to date at most so long ago. Otherwise, it returns a Deferred, which
-        never fails: it fires with True when they include all changes before this call, and with False if no leader confirms that.
+        `catch_up(age_seconds)` returns None if the users were up to date at most `age_seconds` ago. Otherwise, it returns a
+        Deferred that never fails. The Deferred fires with True once the users include all changes made before the call, or with
+        False if no leader confirms that.
         """
         self._catch_up = catch_up
 
     def replace_cluster_users(self, users: Mapping[str, User]) -> None:
-        """Replace the users of the cluster."""
+        """Replace the users that come from the replicated store."""
         self._cluster_users = users
         self._replaced()
 
     def _replaced(self) -> None:
-        """Use the new users. Cached logins of unchanged ones stay valid, so that the failures of others do not delay them."""
+        """Rebuild the lookup tables after the users have changed, and notify the observers.
+
+        The cached logins of unchanged users are kept. Those users therefore need no new password check, which the failed logins
+        of other clients could delay.
+        """
         users = self._users = {**self._cluster_users, **self.file_users}
         self._by_token = {token: user for user in users.values() for token in user.tokens}
         self._right = {digest: user for digest, user in self._right.items() if users.get(user.name) == user}
@@ -307,16 +334,22 @@ class Logins:
         return self._users.get(name)
 
     def user_of(self, header: bytes | None, address: str) -> User | Deferred[User]:
-        """Like `check`, but also return an unconfirmed user. Only for responses that need nothing from other nodes."""
+        """Like `check`, but return a plain `User` even if the leader could not confirm that the user still exists.
+
+        Use this only for responses that need nothing from other nodes.
+        """
         found = self.check(header, address)
         if isinstance(found, User):
             return found
         return found.addCallback(lambda login: login.user if isinstance(login, Unconfirmed) else login)
 
     def check(self, header: bytes | None, address: str) -> User | Deferred[User | Unconfirmed]:
-        """Return the user of an Authorization header that came from this address; a Deferred if that takes time.
+        """Authenticate the Authorization header of a request from `address`, and return its user.
 
-        Raises, or fails with, LoginNeeded, TooManyLogins and LoginsBusy.
+        Return a Deferred if the header is not cached, or if the node must first check with the leader. The Deferred fires with
+        `Unconfirmed` if the user is in the replicated store, and no leader has confirmed that this node's copy is current.
+
+        LoginNeeded, TooManyLogins and LoginsBusy can be raised directly, or through the Deferred.
         """
         if header is None:
             raise LoginMissing(_MISSING)
@@ -324,12 +357,12 @@ class Logins:
             raise LoginNeeded(f"an Authorization header is limited to {LOGIN_BYTES} bytes")
         digest = blake2b(header, key=self._key, digest_size=32).digest()
         user = self._right.get(digest)
-        if user is not None and not user.index:  # It is in the file.
+        if user is not None and not user.index:  # Users from the file have index 0, and need no check with the leader.
             return user
         if user is None:
-            _parse(header)  # A malformed header is wrong on every node.
-        # Unknown credentials may have been set a moment ago, through another node. Wait also for those in the file, so that the
-        # response does not reveal its users.
+            _parse(header)  # Raises for a malformed header. No node would accept it, so there is no need to ask the leader.
+        # Always catch up with the leader for uncached credentials, because they may have just been set through another node. Do
+        # so even if the user is in the file, so that the response does not reveal which users the file has.
         catching_up = self._catch_up(0.0 if user is None else USERS_AGE_SECONDS)
         if catching_up is None:
             return self._user_of(digest, header, address)  # type: ignore[return-value]  # Deferred is invariant.
@@ -343,7 +376,9 @@ class Logins:
         except LoginNeeded:
             if is_confirmed:
                 raise
-            raise LoginsBusy(_UNKNOWN) from None  # Clients would not repeat the request after a 401.
+            # The credentials may be newer than this node's copy of the users. Report a temporary error, because clients do not
+            # retry after a 401.
+            raise LoginsBusy(_UNKNOWN) from None
         return user if is_confirmed or not user.index else Unconfirmed(user)
 
     def _user_of(self, digest: bytes, header: bytes, address: str) -> User | Deferred[User]:
@@ -360,7 +395,7 @@ class Logins:
         return waiting
 
     def name_of(self, header: bytes | None) -> str:
-        """Return who has logged in with this Authorization header before; empty if unknown."""
+        """Return the user name for an Authorization header from the cache of successful logins, or "" if it is not cached."""
         user = None if header is None else self._right.get(blake2b(header, key=self._key, digest_size=32).digest())
         return "" if user is None else user.name
 
@@ -412,17 +447,17 @@ class Logins:
         return user
 
     async def _find(self, name: str | None, secret: bytes, failures_count: int) -> User | None:
-        """Return the present user with this password, or without a name, with this token.
+        """Return the user for a name and password, or for a token if `name` is None. Return None if the credentials are wrong.
 
-        Takes the same time for an unknown user as for a wrong password.
+        An unknown user takes the same time as a wrong password.
         """
         if name is None:
-            # The response time may reveal parts of the hash of a token, but nothing about the token.
+            # This lookup need not be constant-time. Its timing may reveal parts of a token's hash, but nothing about the token.
             return self._by_token.get(_token_hash(secret))
         while True:
             kept = self._password_of(name)
             is_right = await self._passwords.run(failures_count, is_password, secret, kept)
-            if kept == self._password_of(name):  # Otherwise it was changed during the check.
+            if kept == self._password_of(name):  # If the password was changed during the check, check again.
                 return self._users[name] if is_right and kept is not NOBODYS else None
 
     def _password_of(self, name: str) -> str:
@@ -430,7 +465,10 @@ class Logins:
         return NOBODYS if user is None or user.password is None else user.password
 
     def _tell(self, outcome: User | Failure, digest: bytes, address: str) -> None:
-        """Send the result to all waiting requests. Those that were cancelled have fired already."""
+        """Cache a successful login, and pass the outcome to all requests that wait for this header.
+
+        The Deferred of a cancelled request has already fired, and ignores the outcome.
+        """
         if isinstance(outcome, User):
             _remember(self._right, digest, outcome)
         self._waiting[address] -= 1
@@ -460,7 +498,10 @@ def _token_hash(token: bytes) -> str:
 
 
 def _parse(header: bytes) -> tuple[str | None, bytes]:
-    """Return a user name and password, or None and a token. Raises LoginNeeded, which never contains the header."""
+    """Parse an Authorization header into `(user name, password)` for Basic, or `(None, token)` for Bearer.
+
+    Raises LoginNeeded if the header is malformed. The error message never contains the header.
+    """
     scheme, _, value = header.strip().partition(b" ")
     if scheme.lower() == b"bearer" and value.strip():
         return None, value.strip()
@@ -478,26 +519,29 @@ def _parse(header: bytes) -> tuple[str | None, bytes]:
 # --- reloading --------------------------------------------------------------------------------------
 
 
-#: The stamp is None if the file is missing. The users are None while the file is still changing.
+#: The result of polling the user file: its stamp, and its users or the error. The stamp is None if the file is missing. The
+#: second item is None if the file may still be being written.
 _Found: TypeAlias = tuple[Stamp | None, dict[str, User] | BadUserFile | None]
 
 
 class KeptUsers:
-    """The users in a file, reloaded in a thread when the file changes. An invalid new file is logged and not used.
+    """Loads the user file, polls it in a thread, and reloads it when it changes.
 
-    The constructor raises BadUserFile.
+    If a new version of the file is invalid, the error is logged, and the previous users stay in effect. The constructor raises
+    BadUserFile if the file is invalid at startup.
     """
 
     def __init__(self, clock: IReactorTime, path: str, run_in_thread: RunInThread, run_hashing: RunInThread) -> None:
         self.path = path
         self._clock = clock
         self._run_in_thread = run_in_thread
-        #: The version of the file that was used or rejected, and the one that the last check found.
+        #: The version of the file that was last loaded or rejected.
         self._stamp: Stamp | None = stamp_of(path)
+        #: The version that the last poll found. It differs from `_stamp` while a change has been noticed but not yet read.
         self._last_stamp: Stamp | None = self._stamp
         users = _checked(path, self._stamp)
         self.logins = Logins(users, run_hashing, clock.seconds)
-        #: Why the present file is not used; empty if it is.
+        #: The reason why the current version of the file could not be loaded, or "" if it is loaded.
         self.problem = ""
         self._report: Callable[[str], object] = lambda problem: None
         self._timer: IDelayedCall | None = None
@@ -524,7 +568,11 @@ class KeptUsers:
         report(self.problem)
 
     def _look(self, is_complete: bool) -> None:
-        """Check the file. Without `is_complete`, it must not have changed since the last check: it may be written in steps."""
+        """Poll the file in a thread, and reload it if it has changed.
+
+        If `is_complete` is true, a changed file is read at once. Otherwise, it is read only if it is the same as at the previous
+        poll, because another process may still be writing it.
+        """
         self._stop_timer()
         if self._is_looking or self._is_stopped:
             return
@@ -583,7 +631,12 @@ class KeptUsers:
 
 
 def _news(path: str, known: Stamp | None, last: Stamp | None, is_complete: bool) -> _Found | None:
-    """Return the new users or the error; None if the file has not changed, so that each error is logged only once."""
+    """Poll the user file, and return its stamp with the new users or the error (see `_Found`).
+
+    Return None if the file still has the stamp `known`, which was already loaded or rejected. So each error is logged only once.
+    `last` is the stamp from the previous poll. A file that differs from `last` may be half written, and is read only if
+    `is_complete` is true.
+    """
     try:
         stamp = stamp_of(path)
     except BadUserFile as error:
@@ -598,7 +651,9 @@ def _news(path: str, known: Stamp | None, last: Stamp | None, is_complete: bool)
         return stamp, _checked(path, stamp, may_be_empty=False)
     except BadUserFile as error:
         if isinstance(error.__cause__, OSError) and error.__cause__.errno in (errno.EMFILE, errno.ENFILE):
-            raise  # The file may be valid. Its version is not recorded, so the next check reads it again.
+            # The process has run out of file descriptors, so the file itself may be valid. Raising leaves its stamp unrecorded,
+            # so that the next poll reads the file again.
+            raise
         return stamp, error
 
 

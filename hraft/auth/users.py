@@ -1,4 +1,4 @@
-"""The hashes of passwords and tokens, and the user file. `hraft.kv.users` defines a user."""
+"""Hashes passwords and tokens, and reads and edits the user file. The `User` class is defined in `hraft.kv.users`."""
 
 from __future__ import annotations
 
@@ -35,7 +35,10 @@ USER_FILE_BYTES = 4 * 1024 * 1024
 
 
 def with_role(user: User, role: Role) -> User:
-    """Return a user with another role for the same keys. With the role read, it can still read those that it could write."""
+    """Return a copy of a user with a new role, and with access to the same key prefixes.
+
+    If the new role is "read", the user's write rules become read rules.
+    """
     rules = user.rules
     if role == "read" and rules is not None:
         rules = tuple(dict.fromkeys(Rule(rule.prefix, "read") for rule in rules))
@@ -50,7 +53,7 @@ def with_role(user: User, role: Role) -> User:
 #     sha256$<hash>                   a token: 256 random bits cannot be guessed, so a fast hash is enough
 
 
-#: N = 2**14 takes about 50 ms and 16 MiB of memory.
+#: The scrypt cost parameters. With N = 2**14, a hash takes about 50 ms and 16 MiB of memory.
 _LOG_N, _R, _P = 14, 8, 1
 _SALT_BYTES, _HASH_BYTES = 16, 32
 
@@ -66,7 +69,7 @@ def hash_password(password: bytes, log_n: int = _LOG_N) -> str:
 
 
 def is_password(password: bytes, kept: str) -> bool:
-    """Whether a password matches the hash `kept`. Slow, and takes the same time for correct and wrong passwords."""
+    """Return whether a password matches the stored hash `kept`. Slow, and equally so for correct and wrong passwords."""
     log_n, r, p, salt, hashed = password_parts(kept)
     return hmac.compare_digest(_scrypt(password, salt, log_n, r, p, len(hashed)), hashed)
 
@@ -81,12 +84,16 @@ def hash_token(token: str) -> str:
 
 
 def id_of_token(kept: str) -> str:
-    """Return the name of a token in lists and revocations: the first digits of its hash `kept`."""
+    """Return the id by which a token is listed and revoked: the first digits of its stored hash `kept`."""
     return kept.removeprefix("sha256$")[:TOKEN_ID_DIGITS_COUNT]
 
 
 def without_token(user: User, revoked_id: str) -> User:
-    """Return a user without one token. Raises LookupError, which does not show the id: it may be a token by mistake."""
+    """Return a copy of a user without the token that has the id `revoked_id`.
+
+    Raises LookupError if there is no such token. The message omits the id, because the operator may have passed the secret token
+    itself by mistake.
+    """
     tokens = tuple(kept for kept in user.tokens if id_of_token(kept) != revoked_id)
     if tokens == user.tokens:
         raise LookupError(f"{user.name!r} has no token with this id; `hraft users token` shows the ids with --list")
@@ -104,7 +111,7 @@ def _scrypt(password: bytes, salt: bytes, log_n: int, r: int, p: int, length: in
 # --- user file --------------------------------------------------------------------------------------
 #
 # Each line contains one user as JSON, so that errors have a line number and `grep` finds a user. Empty lines and lines that begin
-# with # are ignored, except for the format. `hraft users` edits the file.
+# with # are ignored, except for the comment with the format version. `hraft users` edits the file.
 #
 #     # hraft users, format 1
 #     {"user":"ada","role":"admin","password":"scrypt$14$8$1$..."}
@@ -114,7 +121,7 @@ def _scrypt(password: bytes, salt: bytes, log_n: int, r: int, p: int, length: in
 _HEADER = b"# hraft users, format 1"
 _FORMAT = re.compile(rb"\s*# hraft users, format (\d{1,9})\s*")
 _REASON_CHARACTERS_COUNT = 300
-#: A value in an error of msgspec: Invalid enum value 'god' - at `$.role`.
+#: Matches the quoted value in a msgspec error, such as 'god' in: Invalid enum value 'god' - at `$.role`.
 _VALUE = re.compile(r" '.*'(?= - at )", re.DOTALL)
 
 
@@ -136,7 +143,7 @@ class Stamp:
 
 
 def stamp_of(path: str) -> Stamp:
-    """Return the present stamp of a file. Raises BadUserFile."""
+    """Return the current `Stamp` of a file. Raises BadUserFile if `os.stat` fails."""
     try:
         found = os.stat(path)
     except OSError as error:
@@ -146,9 +153,10 @@ def stamp_of(path: str) -> Stamp:
 
 
 def read_users(path: str, may_be_empty: bool = True) -> dict[str, User]:
-    """Read all users from a file, by name. Raises BadUserFile with the line of the error.
+    """Read a user file, and return its users by name. Raises BadUserFile, with the line number if a line is invalid.
 
-    An empty file usually comes from an interrupted copy. A file with a comment and no users is not empty.
+    If `may_be_empty` is false, an empty file is an error, because it usually comes from an interrupted copy. A file with a
+    comment and no users does not count as empty.
     """
     data = _bytes_of(path)
     if not may_be_empty and not data.removeprefix(BOM_UTF8).strip():
@@ -191,10 +199,12 @@ def hash_of(users: Mapping[str, User]) -> str:
 
 
 def edit_users(path: str, change: Callable[[dict[str, User]], object]) -> None:
-    """Call `change` with the users in a file, and replace the file atomically. A missing file has no users.
+    """Let `change` modify the dict of users from a user file, and then replace the file atomically.
 
-    Comments move to the beginning. Raises BadUserFile, also during another edit, and the exceptions of `change`. The file is then
-    unchanged.
+    A missing file is treated as having no users. Comment lines are moved to the beginning of the file.
+
+    Raises BadUserFile if the file is invalid or inaccessible, or if another process is editing it. Exceptions from `change`
+    propagate. After any error, the file is unchanged.
     """
     _check_not_planted(path)
     # Replace the target of a symbolic link and not the link, because other links may point to the same file.
@@ -221,7 +231,8 @@ def edit_users(path: str, change: Callable[[dict[str, User]], object]) -> None:
             file.flush()
             fsync(descriptor)
         os.replace(temporary, path)
-        # A removed user must not return after a power failure. But not every file system or permission allows this.
+        # Sync the directory, so that a power failure cannot bring back a removed user. Errors are ignored, because some file
+        # systems and permissions do not allow syncing a directory.
         with suppress(OSError):
             fsync_directory(os.path.dirname(path))
     except OSError as error:
@@ -232,7 +243,10 @@ def edit_users(path: str, change: Callable[[dict[str, User]], object]) -> None:
 
 
 def _check_not_planted(path: str) -> None:
-    """Reject a file or link of another user in a directory such as /tmp: it may contain an admin, and its owner can change it."""
+    """Raise BadUserFile if `path` belongs to another OS user and is in a world-writable directory, such as /tmp.
+
+    An attacker may have planted that file or link with an admin account in it, and could change it later.
+    """
     with suppress(FileNotFoundError):
         owner = os.lstat(path).st_uid
         is_shared = os.stat(os.path.dirname(path) or ".").st_mode & stat.S_IWOTH
@@ -243,7 +257,10 @@ def _check_not_planted(path: str) -> None:
 
 
 def _keep_owner(path: str, descriptor: int) -> None:
-    """Copy the owner of the old file, because root may edit the file of a node that runs as a different user."""
+    """Give the new file the owner of the old file at `path`.
+
+    This matters when root edits the user file of a node that runs as a different OS user.
+    """
     with suppress(OSError):
         copy_owner(os.stat(path), descriptor)
 
@@ -260,7 +277,7 @@ def _bytes_of(path: str) -> bytes:
 
 def _unreadable(path: str, error: OSError) -> str:
     name = os.path.basename(path)
-    # It may be user:password or a token.
+    # Do not show a path that may be user:password or a token, passed as the file name by mistake.
     where = "the user file" if ":" in name or name.startswith(TOKEN_PREFIX) else path
     return f"{where} cannot be read: {error.strerror or errno.errorcode.get(error.errno or 0, error)}"
 
@@ -270,5 +287,6 @@ def _reason(error: Exception) -> str:
         return "it is nested too deeply"
     if isinstance(error, UnicodeDecodeError):
         return "it is not valid UTF-8"
-    # The message contains a wrong value, which may be a password in the wrong field, or the name of a field of any length.
+    # Remove the invalid value from the message, because it may be a password in the wrong field. Truncate the message, because it
+    # may quote a field name of any length.
     return _VALUE.sub("", str(error))[:_REASON_CHARACTERS_COUNT]

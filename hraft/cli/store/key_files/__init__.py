@@ -1,5 +1,5 @@
-"""The files of `hraft import` and `hraft export`: one module for each format, and `formats` to choose one.
+"""The file formats of `hraft import` and `hraft export`. The module `formats` chooses the reader or writer for a file.
 
-What is read has the meaning that it has for the program that wrote it. What is written has one meaning for all programs that read
-it. Everything else is a ValueError that names the place and the solution.
+A reader interprets a file in the same way as the program that wrote it. A writer produces only files that all other programs
+interpret in the same way. Where that is not possible, they raise a ValueError that names the location and a solution.
 """

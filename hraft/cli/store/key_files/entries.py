@@ -5,27 +5,31 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeAlias
 
-#: A key, its value, and its place in the file, such as "line 3". The place is empty if the key describes it.
+#: A key, its value, and its location in the file, such as "line 3". The location is "" if the key itself shows where it is.
 Entry: TypeAlias = tuple[bytes, bytes, str]
-#: Reports something that is left out, or that other programs read differently.
+#: A callback for warnings about data that is left out, or that other programs would read differently.
 Warn: TypeAlias = Callable[[str], None]
 
 
 class Omitted(bytes):
-    """An empty value in a file that cannot tell it from one that was left out."""
+    """An empty value that may not really be empty, because the file may have been exported without values (`--keys-only`)."""
 
 
 class Incomplete(str):
-    """A warning that the file has only a part of the keys of its source."""
+    """A warning that the file has only some of the keys of its source. With `--prune`, such a warning is an error."""
 
 
 def quoted(key: str | bytes) -> str:
-    """Return the beginning of a key for a message."""
+    """Return the first 80 characters of a key in quotes, for use in a message."""
     return repr((key if isinstance(key, str) else key.decode("utf-8", "replace"))[:80])
 
 
 def text_of(key: str, value: bytes) -> str:
-    """Return a value for a file in which editors may change the line ends. Raises ValueError."""
+    """Decode a value for a text file, such as .env or CSV.
+
+    Raises ValueError if the value is not UTF-8, or contains NUL or a carriage return. Editors may change the line endings of such
+    files, so a carriage return could be lost.
+    """
     text = value.decode("utf-8", "replace")
     if text.encode() != value or "\r" in text or "\0" in text:
         raise ValueError(f"the value of {quoted(key)} is not text, or has line ends of Windows; use --format json")

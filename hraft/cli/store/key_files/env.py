@@ -1,4 +1,7 @@
-""".env files. They have no standard: shells, python-dotenv, systemd and Compose differ in quotes, backslashes and dollars."""
+"""Reads and writes .env files.
+
+The format has no standard: shells, python-dotenv, systemd and Compose treat quotes, backslashes and dollar signs differently.
+"""
 
 from __future__ import annotations
 
@@ -15,9 +18,9 @@ _NAME: Final = "[A-Za-z_][A-Za-z0-9_]*"
 
 # --- reading ----------------------------------------------------------------------------------------
 
-#: The quote of a value, and what is written within it.
+#: Matches an assignment with a quoted value. The groups are the quote character, and the raw text inside the quotes.
 _QUOTED: Final = re.compile(r"""\s*(?:export\s+)?(?:'[^']+'|[^=\s]+)\s*=\s*(['"])((?:\\.|(?!\1)[^\\])*)""", re.DOTALL)
-#: For each quote, the escapes that python-dotenv replaces and shells do not.
+#: For each quote character, the backslash escapes that python-dotenv interprets and shells do not.
 _DISPUTED_ESCAPES: Final = {"'": set("\\'"), '"': set("'abfnrtv"), "": set()}
 _SUBSTITUTION: Final = re.compile(
     rf"\$\{{(?P<name>{_NAME})(?::-(?P<default>[^${{}}]*))?\}}|\$(?P<bare>{_NAME})|(?P<unclear>\\\$|\$\{{)|\$[($0-9]|`"
@@ -84,12 +87,14 @@ def _expanded(value: str, variables: dict[str, str], where: str, warn: Warn) -> 
 
 # --- writing ----------------------------------------------------------------------------------------
 
-#: Variables that shells do not keep as text. Bash calculates RANDOM='a[$(command)]', which runs the command.
+#: Special shell variables, which shells do not store as plain strings. `write_env` rejects these names. For example, Bash
+#: evaluates RANDOM='a[$(command)]' as arithmetic, which runs the command.
 _OF_SHELLS: Final = re.compile(
     r"_|BASH(_\w+|OPTS|PID)?|DIRSTACK|EPOCH(REALTIME|SECONDS)|E?UID|FUNCNAME|GROUPS|HISTCMD|LINENO|MAIL(CHECK|PATH)|OPTIND"
     r"|PIPESTATUS|PPID|PROMPT_COMMAND|PS[0-4]|S?RANDOM|SECONDS|SHELLOPTS"
 )
-#: Values without quotes, which `docker --env-file` would keep. zsh replaces a word that begins with "=".
+#: Matches the values that are safe to write without quotes. Quotes are avoided because `docker --env-file` keeps them as part of
+#: the value. A value that begins with "=" needs quotes, because zsh expands it.
 _PLAIN: Final = re.compile(r"(?!=|.*:=)[\w./:@%+,=?*^-]*")
 
 

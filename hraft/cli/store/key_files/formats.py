@@ -47,9 +47,11 @@ def read_keys(
     read_variables: Callable[[bytes, Warn], Iterable[Entry]] | None = None,
     warns_of_types: bool = False,
 ) -> dict[bytes, bytes]:
-    """Return the keys of a file with their values. Raises ValueError.
+    """Parse the file contents `data`, and return its keys with their values. Raises ValueError.
 
-    `kind` is its format, by default that of its name. `read_variables` replaces the reader of .env files.
+    `kind` is the format. If it is None, the format is inferred from the file name `name`. `read_variables`, if given, is used
+    instead of the standard .env reader. `warns_of_types` enables warnings about null and false values, which are stored as
+    strings.
     """
     kind = kind or _format_of(name)
     found: dict[bytes, tuple[bytes, str]] = {}
@@ -69,7 +71,10 @@ def read_keys(
 
 
 def _warn_of_types(values: dict[bytes, NonString], warn: Warn) -> None:
-    """The text of a number or a list still says what the file says. As text, null and false are words, and so are true."""
+    """Warn about null and false values, which change their meaning when they are stored as strings.
+
+    The strings "null" and "false" are truthy in Python. Numbers and lists need no warning, because their text keeps its meaning.
+    """
     for key, value in values.items():
         if value == b"null":
             place = f"{value.place}: " if value.place else ""
@@ -91,7 +96,7 @@ def _entries(data: bytes, kind: str | None, warn: Warn) -> Iterable[Entry]:
 
 
 def text_of_file(data: bytes, encoding: str | None = None) -> str:
-    """Decode a file. `encoding` is for one that is not in UTF-8 or UTF-16. Raises ValueError."""
+    """Decode a file as UTF-8 or UTF-16, or failing that, with `encoding`. Raises ValueError."""
     with suppress(ValueError):
         return in_utf8(data).decode()
     if encoding is not None:
@@ -106,18 +111,22 @@ def has_types(name: str, kind: str | None) -> bool:
 
 
 def _format_of(name: str) -> str | None:
-    """Return the format that the name of a file shows. Raises ValueError for an unsupported one."""
+    """Return the format that a file name implies, or None if unknown. Raises ValueError for an unsupported format."""
     parts = PurePath(name.lower()).name.split(".")
     suffix = {"tsv": "csv", "yml": "yaml"}.get(parts[-1], parts[-1])
     if suffix in READERS:
         return suffix
     if suffix in _UNSUPPORTED:
         raise ValueError(_UNSUPPORTED[suffix])
-    return "env" if "env" in parts else None  # .env.local
+    return "env" if "env" in parts else None  # For example, .env.local.
 
 
 def file_in_parts(pairs: dict[bytes, bytes], kind: str, warn: Warn) -> Iterator[bytes]:
-    """Return the parts of a file with the keys. JSON is made while it is written, and takes any key. Raises ValueError."""
+    """Return the contents of an export file in the format `kind`, as an iterator of chunks.
+
+    JSON is generated lazily, and can represent any key. The other formats raise ValueError for a key or value that they cannot
+    represent.
+    """
     if kind != "json":
         return iter([_text_file(pairs, kind, warn)])
     try:
@@ -129,7 +138,7 @@ def file_in_parts(pairs: dict[bytes, bytes], kind: str, warn: Warn) -> Iterator[
 
 
 def _joined(texts: Iterable[str]) -> Iterator[bytes]:
-    """Yield small texts together, so that they take few writes."""
+    """Encode small strings and join them into larger chunks, to reduce the number of writes."""
     part = bytearray()
     for text in texts:
         part += text.encode()
@@ -146,7 +155,7 @@ def _text_file(pairs: dict[bytes, bytes], kind: str, warn: Warn) -> bytes:
     except UnicodeDecodeError as error:
         raise ValueError(f"the key {error.object!r:.80} is not text; use --format json") from error
     if "" in named:
-        # Consul creates such a key, without a value, for each folder.
+        # The key that equals --prefix has an empty name here. Consul creates such a key, with an empty value, for each folder.
         if named.pop(""):
             raise ValueError("the key that equals --prefix would have no name; pass a shorter prefix, or use --format json")
         warn("the key that equals --prefix is left out, because it has neither a name nor a value")

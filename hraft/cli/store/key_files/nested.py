@@ -1,6 +1,7 @@
-"""JSON and TOML. Nesting becomes keys like `a/b/c`, and values that are not strings become JSON text.
+"""Reads JSON and TOML, and writes JSON. Nested tables become keys like `a/b/c`, and non-string values become JSON text.
 
-Some names cannot be a part of a key, such as "/shop/". The key of their table has those entries as a JSON object.
+Some names cannot be part of a key, such as "/shop/". Entries with such names are stored together as one JSON object, in the key
+of the table that contains them.
 """
 
 from __future__ import annotations
@@ -27,13 +28,13 @@ _LISTED_COUNT: Final = 5
 
 
 class Typed(bytes):
-    """A value of a file that has types."""
+    """The bytes to store for a value from a file format with types (JSON, TOML or YAML), with the origin of the value."""
 
     #: The names that lead to the value in its file.
     path: tuple[str, ...] = ()
-    #: What the file has for the first of these names.
+    #: The parsed top-level entry of the file that contains this value, which is the entry named `path[0]`.
     root: Any = None
-    #: Such as "line 3", if that is known.
+    #: The location in the file, such as "line 3", or "" if it is unknown.
     place = ""
 
 
@@ -42,17 +43,23 @@ class String(Typed):
 
 
 class NonString(Typed):
-    """The JSON text of a value that is a number, a truth value, a list, an object or null in its file."""
+    """The JSON text of a value that is a number, a boolean, a list, an object or null in its file."""
 
 
 class Timestamp(str):
-    """A date or a time without quotes in YAML. hraft stores its text, but the YAML library of a program would return `value`."""
+    """The text of an unquoted YAML date or timestamp, which is what hraft stores.
+
+    `value` is the `date` or `datetime` that an application would get from its YAML library.
+    """
 
     value: date
 
 
 def parsed_document(values: Collection[bytes]) -> dict[str, Any] | None:
-    """Return the document from which these values come, with Python's types. Return None if their file has no types."""
+    """Rebuild the parsed file from which these values were imported, with ordinary Python types.
+
+    Return None if the file format has no types, such as CSV or .env.
+    """
     document = {}
     for value in values:
         if not isinstance(value, Typed) or not value.path:
@@ -60,7 +67,7 @@ def parsed_document(values: Collection[bytes]) -> dict[str, Any] | None:
         document[value.path[0]] = value.root
     try:
         return {name: _with_python_types(root) for name, root in document.items()}
-    except ValueError:  # An integer has more digits than Python converts.
+    except ValueError:  # An integer exceeds Python's limit on the digits that `int()` converts.
         return None
 
 
@@ -86,7 +93,7 @@ def has_timestamp(value: Typed) -> bool:
 
 def read_json(text: str, warn: Warn) -> Iterator[Entry]:
     """Read an object with keys and their values, or the output of Consul or etcd. Raises ValueError."""
-    raw = msgspec.Raw  # Numbers stay as they are written: 1.10 can be a version.
+    raw = msgspec.Raw  # Keep numbers as they are written: 1.10 may be a version, and must not become 1.1.
     try:
         found = json.loads(text, object_pairs_hook=object_of, parse_int=raw, parse_float=raw, parse_constant=raw)
     except json.JSONDecodeError as error:
@@ -135,7 +142,10 @@ def read_toml(text: str, warn: Warn) -> Iterator[Entry]:
 
 
 def flattened(path: tuple[str, ...], value: Any, warn: Warn, root: Any = None) -> Iterator[Entry]:
-    """Yield the keys for a value of a document, to which the names in `path` lead. Raises ValueError."""
+    """Flatten the value at `path` in a parsed document into entries with keys like `a/b/c`. Raises ValueError.
+
+    `root` is the top-level value that contains `value`. Only the recursive calls pass it.
+    """
     key = "/".join(path)
     root = value if root is None else root
     if isinstance(value, dict) and value:
@@ -165,12 +175,12 @@ def json_of(value: Any) -> bytes:
 
 
 def _fits_into_key(name: str, value: Any) -> bool:
-    """Return whether a reader of the keys can tell where the name of an entry ends."""
+    """Return whether the name of an entry can be part of a slash-separated key without making the nesting ambiguous."""
     return bool(name) and not name.endswith("/") and not ("/" in name and isinstance(value, dict))
 
 
 def listed(values: Mapping[bytes, bytes]) -> str:
-    """Return the first few keys for a message, with their lines, and the number of the others."""
+    """Format the first few keys for a message, with their line numbers if known, followed by the count of the other keys."""
     names = [
         f"{quoted(key)} ({value.place})" if isinstance(value, Typed) and value.place else quoted(key)
         for key, value in islice(values.items(), _LISTED_COUNT)
@@ -179,7 +189,7 @@ def listed(values: Mapping[bytes, bytes]) -> str:
 
 
 def finite(value: Any, warn: Callable[[], None]) -> Any:
-    """Return a list or an object with strings in place of the numbers that JSON does not have."""
+    """Return a copy of `value` with strings in place of inf and nan, which JSON lacks. Call `warn` for each replacement."""
     if isinstance(value, dict):
         return {name: finite(inner, warn) for name, inner in value.items()}
     if isinstance(value, list):
@@ -191,7 +201,7 @@ def finite(value: Any, warn: Callable[[], None]) -> Any:
 
 
 def json_in_parts(pairs: dict[str, bytes]) -> Iterator[str]:
-    """Yield an object with one line for each key. Values that are not text are in base64."""
+    """Yield a JSON object in chunks, one for each key. A value that is not UTF-8 is written as `{"base64": "..."}`."""
     encode = json.JSONEncoder(ensure_ascii=RECODES_OUTPUT).encode
     separator = "{"
     for key, value in pairs.items():

@@ -1,4 +1,4 @@
-"""The output of `consul kv export` and of `etcdctl get -w json`."""
+"""Reads the output of `consul kv export` and `etcdctl get -w json`, and writes the etcd format."""
 
 from __future__ import annotations
 
@@ -13,7 +13,8 @@ from hraft.cli.store.key_files.entries import Entry, Incomplete, Omitted, Warn, 
 class _ConsulPair(msgspec.Struct, frozen=True):
     key: str
     value: bytes
-    #: Required, so that the values of other lists are not taken for base64.
+    #: This field has no default, so that another JSON list of keys and values is not mistaken for a Consul export, whose values
+    #: are decoded as base64.
     flags: int
 
 
@@ -43,7 +44,11 @@ def read_consul(found: list[Any], warn: Warn) -> Iterator[Entry]:
 
 
 def advice_for_listing(found: object) -> str | None:
-    """Return what to do if a JSON value describes keys in a form that is not read. An export has no numbers."""
+    """Return advice for the user if `found` is a backup, an hraft key listing or an etcd 2 response; otherwise None.
+
+    These formats cannot be imported. A real export with keys named `index` or `mod_revision` is not mistaken for them, because
+    its values are strings, and never numbers.
+    """
     if not isinstance(found, dict) or any(isinstance(found.get(name), str) for name in ("index", "mod_revision")):
         return None
     if {"format", "cluster_id", "index"} <= found.keys():
@@ -62,7 +67,7 @@ def is_of_etcd(found: dict[str, Any]) -> bool:
 
 
 def etcd_in_parts(pairs: dict[bytes, bytes]) -> Iterator[str]:
-    """Yield JSON for `read_etcd`, which can hold any key, with one part for each."""
+    """Yield the keys in etcd's JSON format, one chunk per key. This format can hold binary keys, and `read_etcd` reads it."""
     yield f'{{"header": {{"cluster_id": 0, "revision": 0}}, "count": {len(pairs)}, "kvs": ['
     separator = ""
     for key, value in pairs.items():
@@ -72,15 +77,16 @@ def etcd_in_parts(pairs: dict[bytes, bytes]) -> Iterator[str]:
 
 
 def read_etcd(text: str, warn: Warn) -> Iterator[Entry]:
-    """Read the keys of a response, except for those that expire. Raises ValueError."""
+    """Yield the keys of an etcd range response in JSON, except for the keys with a lease. Raises ValueError."""
     try:
-        found = msgspec.json.decode(text, type=_EtcdRange, strict=False)  # The JSON gateway writes numbers as strings.
+        found = msgspec.json.decode(text, type=_EtcdRange, strict=False)  # etcd's JSON gateway writes numbers as strings.
     except msgspec.MsgspecError as error:
         raise ValueError(f"it is not the output of `etcdctl get -w json`: {error}") from error
     if found.count and not found.kvs:
         raise ValueError("it has no keys; run `etcdctl get` without --count-only")
     has_values = any(pair.value for pair in found.kvs)
-    if found.kvs and not has_values:  # etcd omits empty values, so the output cannot tell.
+    # etcd omits empty values from its JSON, so keys with empty values look the same as the output of `--keys-only`.
+    if found.kvs and not has_values:
         warn("all values are empty; if they should not be, run `etcdctl get` without --keys-only, and import that")
     if found.count > len(found.kvs):
         warn(Incomplete(f"it has only {len(found.kvs)} of {found.count} keys; run `etcdctl get` without --limit to get all"))

@@ -1,4 +1,4 @@
-"""CSV with the columns `key` and `value`, as spreadsheets open and save it."""
+"""Reads and writes CSV files with the columns `key` and `value`, in a form that survives editing in a spreadsheet."""
 
 from __future__ import annotations
 
@@ -12,18 +12,20 @@ from typing import Any, Final
 from hraft import limits
 from hraft.cli.store.key_files.entries import Entry, Warn, quoted, text_of
 
-#: Spreadsheets execute such text, unless there is an apostrophe before it.
+#: Matches text that spreadsheets would run as a formula unless it is escaped with a leading apostrophe. Text that already has
+#: such apostrophes matches too, so that the escaping can be reversed.
 _FORMULA: Final = re.compile(r"'*[=+\-@\t]")
-#: Numbers that spreadsheets save as they were written.
+#: Matches the integers that spreadsheets save unchanged, and that therefore need no escaping.
 _INTEGER: Final = re.compile(r"0|-?[1-9][0-9]{0,8}")
-#: The words of numbers, dates and times. Only a month can be at the beginning.
+#: Matches the letters that can occur in a number, date or time: an exponent "e", "T", "Z", "am", "pm", or a month name. Only a
+#: month name can be at the start of the text.
 _NUMBER_WORD: Final = re.compile(
     r"(?<=[\d .])([etz]|[ap]m?)|(jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)(uary|ruary|ch|il|e|y|ust|t|tember|ober|ember)?"
 )
 
 
 def _is_converted(text: str) -> bool:
-    """Return whether a spreadsheet may take text for a number, a date or a truth value, and save it in another form."""
+    """Return whether a spreadsheet may interpret `text` as a number, a date or a boolean, and save it in another form."""
     lower = text.strip().lower()
     if lower in ("true", "false"):
         return True
@@ -33,9 +35,10 @@ def _is_converted(text: str) -> bool:
 
 
 def _guarded(text: str) -> str:
-    """Return a cell that spreadsheets keep as text.
+    """Escape a cell so that spreadsheets keep it as text.
 
-    Numbers get a tab, because an apostrophe before a number is a part of the value in the files of hraft 0.2.
+    A formula gets a leading apostrophe. Text that looks like a number, a date or a boolean gets a leading tab instead, because in
+    files exported by hraft 0.2, an apostrophe before a number is part of the value.
     """
     if _FORMULA.match(text) and not _INTEGER.fullmatch(text):
         return f"'{text}"
@@ -52,9 +55,10 @@ def _in_quotes(cell: str) -> str:
 
 
 def read_csv(text: str, warn: Warn) -> Iterator[Entry]:
-    """Read the columns `key` and `value` of a table, with any delimiter of spreadsheets. Raises ValueError.
+    """Read the columns `key` and `value` of a table that is delimited by commas, semicolons or tabs. Raises ValueError.
 
-    A title above the header is skipped. The header is required, because otherwise the first key could be taken for one.
+    Title rows above the header are skipped. The header is required, because if it were optional, the first data row could be
+    mistaken for a header.
     """
     csv.field_size_limit(limits.REQUEST_BODY_BYTES + 1)
     lines = io.StringIO(text.replace("\r\n", "\n"), newline="").readlines()
@@ -64,7 +68,8 @@ def read_csv(text: str, warn: Warn) -> Iterator[Entry]:
             header = next((row for row in rows if sum(map(bool, row)) > 1), [])
         except csv.Error:
             continue
-        # Some people type a space after each delimiter. It does not belong to the values if the header has it, too.
+        # Some people type a space after each delimiter. If the header has such spaces, it matches only with `has_spaces`, and the
+        # spaces are then stripped from the values as well.
         names = [name.rstrip().lower() for name in header]
         if names.count("key") == names.count("value") == 1:
             try:
@@ -82,7 +87,7 @@ def _entries(rows: Any, names: list[str], lines: list[str], warn: Warn) -> Itera
     for row in rows:
         start, end = end, rows.line_num
         where = f"line {start + 1}"
-        # hraft 0.2 has exported the key that equals --prefix like this.
+        # hraft 0.2 exported the key that equals --prefix as a first data row with an empty key cell.
         is_folder = start == 1 and lines[0] == "key,value\n" and len(row) == 2 and not row[0]
         if not any(map(str.strip, row)):
             if is_folder:
@@ -103,12 +108,13 @@ def _entries(rows: Any, names: list[str], lines: list[str], warn: Warn) -> Itera
 
 
 def write_csv(pairs: dict[str, bytes]) -> str:
-    """Return a table for spreadsheets. Without the byte order mark, they misread all letters outside ASCII."""
+    """Return the keys and values as CSV. It starts with a byte order mark, or spreadsheets would misread non-ASCII text."""
     lines = ["\ufeffkey,value\r\n"]
     for key, value in pairs.items():
         if key != key.strip() or "\r" in key or "\0" in key:
             raise ValueError(f"the key {quoted(key)} has spaces around it or characters that tables lose; use --format json")
         cells = (_guarded(key), _guarded(text_of(key, value)))
-        # The csv module only quotes for its own delimiter, but spreadsheets also split at semicolons, tabs and spaces.
+        # Quote the cells here, without the csv module. That module quotes only for its own delimiter, but spreadsheets also split
+        # at semicolons, tabs and spaces.
         lines.append(",".join(cell if re.fullmatch(r"[\w./-]*", cell) else _in_quotes(cell) for cell in cells) + "\r\n")
     return "".join(lines)

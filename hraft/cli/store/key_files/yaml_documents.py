@@ -1,7 +1,9 @@
-"""YAML, with the keys that the same document has as JSON.
+"""Reads YAML, and produces the same keys as for the equivalent JSON document.
 
-PyYAML only parses the text into events, so no tag can create an object. Programs disagree about plain scalars such as `no`,
-`010` and `22:22`. So each keeps its text, and is only a number or a truth value if JSON writes it like that, too.
+PyYAML is used only to parse the text into events, so no tag can create a Python object.
+
+YAML parsers disagree about unquoted scalars such as `no`, `010` and `22:22`. So a scalar keeps its text, and counts as a number
+or a boolean only if JSON would write it in the same way.
 """
 
 from __future__ import annotations
@@ -17,12 +19,12 @@ import yaml
 from hraft.cli.store.key_files.entries import Entry, Warn, quoted
 from hraft.cli.store.key_files.nested import Timestamp, Typed, flattened
 
-#: What all aliases together may add to a document.
+#: The most nodes and characters that the expansion of all YAML aliases together may add to a document.
 ALIASED_NODES_COUNT, ALIASED_CHARACTERS_COUNT = 100_000, 16_000_000
 DEPTH: Final = 100
 _WARNINGS_COUNT: Final = 20
 _TAG: Final = "tag:yaml.org,2002:"
-#: The tags that a file may have. They name what JSON has, too.
+#: The YAML tags that are allowed for each kind of node. They stand for data that JSON can also represent.
 _TAGS: Final = {
     yaml.ScalarEvent: ("str", "int", "float", "bool", "null", "timestamp", "merge"),
     yaml.SequenceStartEvent: ("seq",),
@@ -35,12 +37,13 @@ _FOREIGN_TAG: Final = (
 _LINE_END: Final = re.compile("\r\n|[\r\n\x85\u2028\u2029]")
 _LOST_VALUE: Final = re.compile(r"[ \t]+#\S")
 _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?")
-#: PyYAML follows YAML 1.1, in which some of these are text, such as 1e3 and 0o17.
+#: Matches the decimal and octal numbers of YAML 1.2. PyYAML follows YAML 1.1, which reads some of them as strings, such as 1e3
+#: and 0o17.
 _NUMBER_OF_YAML_1_2: Final = re.compile(r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?|0o[0-7]+")
 
 
 class _Table(dict[str, Any]):
-    """A mapping that knows the line of each name."""
+    """A YAML mapping that records the line number of each key in `lines`."""
 
     def __init__(self) -> None:
         self.lines: dict[str, int] = {}
@@ -74,7 +77,10 @@ def _refuse(mark: Any, reason: str) -> NoReturn:
 
 
 def _composed(text: str) -> _Composer:
-    """Parse a text with libyaml, or else with PyYAML's own parser. Each refuses some valid YAML that the other reads."""
+    """Parse YAML with libyaml, and fall back to PyYAML's pure-Python parser. Raises ValueError if both fail.
+
+    Both are tried because each parser rejects some valid YAML that the other accepts.
+    """
     if (found := yaml.reader.Reader.NON_PRINTABLE.search(text)) is not None:
         line = text.count("\n", 0, found.start()) + 1
         raise ValueError(f"line {line}: YAML does not allow the character {found[0]!r}")
@@ -84,10 +90,11 @@ def _composed(text: str) -> _Composer:
             return _Composer(text, loader_class)
         except yaml.MarkedYAMLError as error:
             errors.insert(0, error)
-    # The parser that has come further has found the real mistake. At the same place, PyYAML's own says more.
+    # Report the error of the parser that got further, because that is the real mistake. If both stopped at the same position,
+    # prefer the pure-Python parser, whose message is more detailed.
     last = max(errors, key=lambda error: (error.problem_mark.line, error.problem_mark.column))
     begun = f", {last.context} in line {last.context_mark.line + 1}" if last.context_mark else ""
-    problem = re.sub(r"'!.*", "", str(last.problem))  # What looks like a tag may be a password.
+    problem = re.sub(r"'!.*", "", str(last.problem))  # Cut off what looks like a YAML tag, because it may be a password.
     advice = "; write spaces instead of tabs" if "'\\t'" in str(last.problem) else ""
     if (found := re.search(":\xa0", text)) is not None:
         advice += f"; line {text.count(chr(10), 0, found.start()) + 1} has a no-break space after a colon"
@@ -95,10 +102,10 @@ def _composed(text: str) -> _Composer:
 
 
 class _Composer:
-    """Builds the nodes of the only document. Raises ValueError, or an error of PyYAML.
+    """Builds the node tree of a YAML file, which must contain a single document. Raises ValueError, or a PyYAML error.
 
-    Refuses foreign tags, and aliases that would make the document too large, before anything is expanded. The composer of
-    libyaml has no limits, and overflows the stack of the process.
+    Unsupported tags, and aliases that would make the document too large, are rejected before anything is expanded. libyaml's own
+    composer is not used, because it has no limits, and can overflow the stack of the process.
     """
 
     def __init__(self, text: str, loader_class: Any) -> None:
@@ -106,21 +113,23 @@ class _Composer:
         self.doubts: dict[str, None] = {}
         self._loader = loader_class(text)
         self._lines = _LINE_END.split(text)
-        #: The nodes and characters so far, with aliases expanded; and what these have added.
+        #: Two pairs of (nodes, characters). `_size` is the size of the document so far, with aliases expanded. `_aliased` is the
+        #: part of that size that aliases have added.
         self._size = self._aliased = (0, 0)
-        #: The node of each anchor with its size, or None until the node is complete.
+        #: Maps each anchor to (node, number of nodes, number of characters), or to None while its node is still being parsed.
         self._anchors: dict[str, tuple[yaml.Node, int, int] | None] = {}
         while not isinstance(event := self._next_event(), yaml.StreamEndEvent):
             if isinstance(event, yaml.DocumentStartEvent):
                 self._anchors.clear()
                 node = self._node(self._next_event(), 0)
-                if node.value == "":  # Empty documents do not count, such as that after a last `---`.
+                if node.value == "":  # Skip empty documents, such as the one after a trailing `---`.
                     continue
                 if self.root is not None:
                     _refuse(event.start_mark, "a second document begins; import each from a file of its own")
                 self.root = node
         for number, line in enumerate(self._lines, 1):
-            if line.startswith("\ufeff"):  # libyaml takes the mark for indentation, and PyYAML for a part of the name.
+            # libyaml reads a byte order mark here as indentation, and PyYAML reads it as part of the name.
+            if line.startswith("\ufeff"):
                 self.doubts[f"line {number}: programs disagree about a byte order mark within a file; remove it"] = None
         if re.search(r"[&?]\S", text):
             self._check_indicators(yaml.scan(text, loader_class))
@@ -128,14 +137,17 @@ class _Composer:
     def _next_event(self) -> Any:
         try:
             return self._loader.get_event()
-        except (ValueError, OverflowError):  # Only PyYAML's own scanner raises these.
+        except (ValueError, OverflowError):  # Only PyYAML's pure-Python scanner raises these, for an invalid escape.
             _refuse(self._loader.get_mark(), "it is not YAML: an escape is no character; put a backslash in single quotes")
 
     def _line_at(self, mark: Any) -> str:
         return self._lines[mark.line] if mark.line < len(self._lines) else ""
 
     def _check_indicators(self, tokens: Iterator[Any]) -> None:
-        """Note where the parsers end an anchor or a `?` without a space, as in `&an:chor` and `{?name: 1}`."""
+        """Add a warning for each anchor or `?` that is not followed by a space, as in `&an:chor` and `{?name: 1}`.
+
+        YAML parsers disagree about where such a token ends.
+        """
         for token in tokens:
             start, end = token.start_mark, token.end_mark
             is_question_mark = isinstance(token, yaml.KeyToken) and end.column > start.column
@@ -147,7 +159,10 @@ class _Composer:
                 self.doubts[f"line {start.line + 1}: {words}"] = None
 
     def _node(self, event: Any, depth: int) -> yaml.Node:
-        """Check and count the node that begins with an event. Messages do not quote it, because it may be a password."""
+        """Build the node that begins with `event`, check its tag and depth, and add its size to `_size`.
+
+        Error messages do not quote the node, because it may be a password.
+        """
         if isinstance(event, yaml.AliasEvent):
             return self._aliased_node(event)
         if event.tag not in (None, "!", *(_TAG + name for name in _TAGS[type(event)])):
@@ -159,7 +174,8 @@ class _Composer:
             self._anchors[event.anchor] = None
         node = self._scalar(event) if isinstance(event, yaml.ScalarEvent) else self._collection(event, depth)
         self._size = self._size[0] + 1, self._size[1] + len(getattr(event, "value", ""))
-        if event.anchor is not None and self._anchors[event.anchor] is None:  # The same anchor further inside is the later one.
+        # If a nested node has redefined this anchor, keep that definition, because it comes later in the file.
+        if event.anchor is not None and self._anchors[event.anchor] is None:
             self._anchors[event.anchor] = node, self._size[0] - before[0], self._size[1] - before[1]
         return node
 
@@ -202,7 +218,7 @@ class _Composer:
 
 
 def _value_of(node: yaml.Node, doubts: dict[str, None]) -> Any:
-    """Return what JSON has for a node. `doubts` gets the warnings."""
+    """Convert a YAML node to the value that it would have in JSON. Warnings are added to `doubts` as keys."""
     if isinstance(node, yaml.MappingNode):
         return _mapping_of(node, doubts)
     if isinstance(node, yaml.SequenceNode):
@@ -219,7 +235,7 @@ def _value_of(node: yaml.Node, doubts: dict[str, None]) -> Any:
         words = f"the value stays text as it is written, but other programs read {meaning}, or put it in quotes"
         doubts[f"line {node.start_mark.line + 1}: {words}"] = None
     if kind == "timestamp" and isinstance(node, yaml.ScalarNode):
-        with suppress(ValueError, AttributeError):  # It is not a valid date.
+        with suppress(ValueError, AttributeError):  # An invalid date stays a plain string.
             timestamp = Timestamp(text)
             timestamp.value = yaml.constructor.SafeConstructor().construct_yaml_timestamp(node)
             return timestamp
@@ -227,7 +243,10 @@ def _value_of(node: yaml.Node, doubts: dict[str, None]) -> Any:
 
 
 def _text_of(node: yaml.Node) -> str:
-    """PyYAML does not join the two escapes with which JSON writes an emoji."""
+    """Return the text of a scalar, with surrogate pairs joined into single characters.
+
+    JSON writes an emoji as two escapes (a surrogate pair), and PyYAML does not join them.
+    """
     try:
         return str(node.value.encode("utf-16", "surrogatepass").decode("utf-16"))
     except UnicodeError:

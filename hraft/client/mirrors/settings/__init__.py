@@ -1,15 +1,27 @@
-"""Typed settings: the keys of a mirror become an instance of a model.
+"""Typed settings: converts the keys of a mirror (a client's local copy of a key prefix) into an instance of a model.
 
-**The keys give the same instance as their file would through the model's own library.** So this package only builds a document
-from what the keys say. Defaults, validators and the environment belong to msgspec or pydantic.
+A model is the application's settings class: a dataclass, a `msgspec.Struct` or a pydantic model. Two rules apply.
 
-**The model gets every key**, except for the keys of locks, elections and jobs. What hraft knows about fields converts text and
-words warnings, and never drops a value.
+**Keys that were imported from a file give the same instance as the model's own library would create from that file.** So this
+package only builds a document from the keys, which is a nested dict like a parsed TOML or JSON file. Defaults, validators and
+environment variables are left to msgspec or pydantic.
 
-`models` reads annotations and calls the libraries, `spellings` reads one value, `documents` puts the values together, `offers`
-adds the keys without a known field, `conversion` gives all to the model, `reasons` explains errors, `sources` asks a
-`BaseSettings`, and `paths` finds values. `coordination_keys` finds the keys that are not settings, and `ignored_keys` reports the
-keys that have no effect. `reader` is what the rest of hraft uses.
+**The model gets every key**, except for the keys of locks, elections and jobs. hraft inspects the fields of the model only to
+convert strings and to write warnings, and never to drop a value.
+
+The modules are:
+
+- `reader` is the interface that the rest of hraft uses.
+- `models` reads annotations, and calls msgspec and pydantic.
+- `spellings` parses the value of one key.
+- `documents` assembles the values into a document.
+- `offers` adds the keys that match no declared field.
+- `conversion` passes the document to the model.
+- `reasons` explains validation errors.
+- `sources` queries the sources of a pydantic `BaseSettings`, such as the environment.
+- `paths` finds values in documents and instances.
+- `coordination_keys` finds the keys of locks, elections and jobs, which are not settings.
+- `ignored_keys` reports the keys that have no effect.
 """
 
 from hraft.client.mirrors.settings.reader import SettingsReader

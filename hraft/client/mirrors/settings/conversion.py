@@ -1,4 +1,4 @@
-"""`Conversion`: gives a document to the model, and leaves out a key only after the library has refused it."""
+"""Converts keys into a model instance. An undeclared key is left out only after msgspec or pydantic has rejected it."""
 
 from __future__ import annotations
 
@@ -16,14 +16,27 @@ from hraft.client.mirrors.settings.reasons import IS_MISSING, Mismatch, attempt,
 
 _IS_NEEDED = "it is missing, and a validator has changed the value that the default of its model was given; set this key, too"
 _MAKES_IT_FAIL = "ignores {}, because the model has no field for it, and fails with any such key"
-#: The most conversions that may find out which offers the model reads, and the most names that are tried alone after an error.
+#: `_TRIALS_COUNT` limits the trial conversions in one search, such as the search for the undeclared keys that the model reads.
+#: `_SUSPECTS_COUNT` limits the undeclared names that are tested one by one after a validation error.
 _TRIALS_COUNT, _SUSPECTS_COUNT = 64, 32
-#: Makes a name one that no model knows.
+#: A suffix that turns any name into a name that no model declares or reads.
 _UNKNOWN = "zqxj"
 
 
 class Conversion:
-    """The result of reading keys: `instance` is valid if `wrong` is empty. The last arguments are those of a `Document`."""
+    """Converts keys into a model instance. `wrong` lists the validation errors; if it is empty, `instance` is the result.
+
+    The constructor does all the work:
+
+    1. It builds a `Document` from the keys, and validates it. Undeclared keys (`Offer` objects) that the library rejects as extra
+       are removed.
+    2. If validation fails, it retries with the values of undeclared keys as strings, and with the alternative reading of the keys
+       that the errors point to.
+    3. If a validator may read extra values, it also tries them with guessed types, and keeps the better result.
+    4. If errors remain, it tests the undeclared keys one name at a time, to find the keys that cause the errors.
+
+    `second_tries` and `verdicts` are used by these retries, and are explained in `Document`.
+    """
 
     def __init__(
         self,
@@ -36,14 +49,14 @@ class Conversion:
         self._model = model
         self.instance: Any = None
         self.wrong: list[Mismatch] = []
-        #: For errors that an offer causes, its keys.
+        #: Maps each error that undeclared keys have caused to those keys.
         self.blamed: dict[Mismatch, list[str]] = {}
         second_tries = set(second_tries)
         while True:
             self.document = Document(knowledge, second_tries, verdicts)
             try:
                 self.document.read(model, values)
-            except Exception as error:  # From a factory of the program, or JSON that is nested too deeply.
+            except Exception as error:  # A default factory of the application has raised, or JSON is nested too deeply.
                 self.document = Document(knowledge, (), {})
                 self.document.used.update(values)
                 self.wrong = mismatches(model, None, error)
@@ -63,8 +76,12 @@ class Conversion:
             self._take(Conversion(model, knowledge, values, (), {**verdicts, **more}))
 
     def _convert(self) -> list[Mismatch]:
-        """Convert the document, without the offers that the library reports as extra. Return the errors of its members."""
-        # In a union, an extra name would make the library choose another model. So the model that the keys fit is asked first.
+        """Validate the document, and set `instance` and `wrong`. Undeclared keys that the library rejects as extra are removed.
+
+        Return the errors from validating each chosen union member on its own.
+        """
+        # First validate each chosen union member on its own, to remove the keys that it rejects as extra. Within the union, such
+        # a key would make the library choose a different member.
         judged: set[str] = set()
         of_members: list[Mismatch] = []
         for member in self.document.members:
@@ -78,7 +95,7 @@ class Conversion:
                 return of_members
 
     def _withdraw_extra(self, wrong: Iterable[Mismatch], spared: Collection[str]) -> bool:
-        """Remove the offers that are extra, and return whether there was one."""
+        """Remove the undeclared keys that `wrong` reports as extra, except for `spared`. Return whether any was removed."""
         offers, has_changed = self.document.offers, False
         within: dict[str, set[str]] = {}
         for key in ["/".join(each.path) for each in wrong if each.is_extra]:
@@ -98,22 +115,27 @@ class Conversion:
         return has_changed
 
     def _next_tries(self, of_members: Iterable[Mismatch]) -> set[str]:
-        """Return the keys whose second try may mend what is wrong."""
+        """Return the keys whose alternative reading (see `second_tries` in `Document`) may fix the current errors."""
         missing = (each for each in (*self.wrong, *of_members) if each.reason == IS_MISSING)
         incomplete = {folder for each in missing for folder in folders_of(folder_of(each.path))}
         keys = {key for key, folder in self.document.left_missing.items() if folder in incomplete}
         if not self.wrong or not self.document.respellable:
             return keys
-        # A `BaseSettings` reports the name of the field, in whichever case the key has it.
+        # Compare in lower case: a `BaseSettings` reports an error under the field name, whose case may differ from the key's.
         places = {folder_of(each.path).lower() for each in self.wrong}
         above = {folder for place in places for folder in folders_of(place)}
         texts = ((key, key.lower()) for key in self.document.respellable)
         return keys | {key for key, lower in texts if f"{lower}/" in above or not places.isdisjoint(folders_of(lower))}
 
     def _take_if_better(self, other: Conversion) -> None:
-        """Extra values are text. Take the result with their types and tables only if the fields of the model depend on that."""
+        """Adopt the result of `other` if the model's declared fields depend on the types of the extra values.
+
+        This conversion has passed the extra values (pydantic's `extra="allow"`) as strings. `other` has passed them with guessed
+        types and as nested dicts.
+        """
         if other.wrong:
-            # An error within an extra value is about its type, and not about a field that a validator has filled.
+            # Do not adopt `other` if it has an error inside an extra value. Such an error is caused by the guessed type, and does
+            # not concern a field that a validator has filled from that value.
             of_extras = {f"{key}/" for key in self.document.extras}
             is_of_field = all(of_extras.isdisjoint(folders_of(folder_of(each.path))) for each in other.wrong)
             is_better = is_of_field and (not self.wrong or bool(other.blamed))
@@ -128,11 +150,14 @@ class Conversion:
         self.blamed = other.blamed
 
     def _noise(self) -> set[Path]:
-        """Return the places that differ in each instance, because a default is random, or the time."""
+        """Return the paths that differ between two conversions of the same document, such as random or time-based defaults."""
         return differing_paths(self.instance, self._without([])[0])
 
     def _convert_with_text(self) -> None:
-        """Take the result with text in the offers, if that is valid. The field that gets the value 5 may be a string."""
+        """Retry with the values of undeclared keys as strings, and keep the result if it is valid.
+
+        The types of these values are only guessed. For example, a validator may move the value 5 into a `str` field.
+        """
         offers = [offer for offer in self.document.offers.values() if offer.typed_keys()]
         for is_typed in (False, True) if offers else ():
             for offer in offers:
@@ -144,7 +169,11 @@ class Conversion:
                 return
 
     def _restore_types(self, offers: Iterable[Offer]) -> None:
-        """Leave only those values as text that the model refuses otherwise. One string must not turn each None into "null"."""
+        """Give undeclared values their guessed types again, except where the model accepts only the string.
+
+        Without this step, one value that must be a string would also turn every None into "null". The values that must stay
+        strings are found by bisection.
+        """
         leaves = [leaf for offer in offers for leaf in offer.leaves() or [offer] if isinstance(leaf.table.get(leaf.name), str)]
         nulls, others = [leaf for leaf in leaves if leaf.is_null], [leaf for leaf in leaves if not leaf.is_null]
         pending = deque(part for part in (nulls, others) if part)
@@ -163,10 +192,16 @@ class Conversion:
             pending += _halves(tried)
 
     def _try_offers_alone(self, earlier: Collection[str]) -> dict[str, str]:
-        """Return the verdicts on offers that must be text or be left out, and blame those that have a wrong value.
+        """Test the undeclared keys one name at a time, to find out which of them make validation fail.
 
-        A constructor or a validator may fail at any name that it does not know, and unknown keys must not stop a program.
-        But an offer that fails differently under an unknown name is read, and without it a setting would lose its value.
+        Return the new `verdicts` for a `Document`. `earlier` are the keys that already have a verdict. A failing key is handled
+        in one of three ways:
+
+        - If it passes as a string, its verdict is AS_TEXT.
+        - If it fails in the same way under a made-up name, it is left out. A constructor or a validator may raise for any unknown
+          name, and unknown keys must not stop an application.
+        - Otherwise, the model reads the key, and its value is wrong. The key is recorded in `blamed`. It is not left out, because
+          a setting would then lose its value.
         """
         offers = list(self.document.offers.values())
         if not offers or (usual := set(self._without(offers)[1])) == set(self.wrong):
@@ -194,7 +229,11 @@ class Conversion:
         return verdicts
 
     def _blame(self, wrong: Iterable[Mismatch], offers: Iterable[Offer]) -> None:
-        """Note for each error the offers of the nearest model at or above its place, or else all of them."""
+        """Record in `blamed` which of these undeclared keys have caused each error.
+
+        An error is attributed to the keys in the nearest model at or above the error's path. If there is no such model, it is
+        attributed to all the keys.
+        """
         keys: dict[str, list[str]] = {}
         for offer in offers:
             keys.setdefault(offer.key.removesuffix(offer.name), []).extend(offer.keys)
@@ -208,7 +247,11 @@ class Conversion:
             return attempt(self._model, self.document.content)
 
     def read_among(self, offers: Iterable[Offer], is_thorough: bool = False) -> list[Offer]:
-        """Return the offers that make a difference to the result. `is_thorough` is as for `differing_paths`."""
+        """Return the undeclared entries that the model reads, which are those whose removal changes the instance or the errors.
+
+        The entries are found by bisection. Those that are still undecided after `_TRIALS_COUNT` conversions count as read.
+        `is_thorough` is passed to `differing_paths`.
+        """
         groups = by_name(offers)
         pending, read, noise = [groups] if groups else [], list[Offer](), None
         usual = {each for each in self.wrong if each.reason != _IS_NEEDED}
@@ -230,7 +273,11 @@ class Conversion:
 
 
 def _halves(leaves: list[Offer]) -> list[list[Offer]]:
-    """Split by the last name first, because the entries of a table mostly have the same fields. One group has no halves."""
+    """Split `leaves` into two halves for a bisection. Return an empty list if they form a single group.
+
+    Values with the same last name stay together as long as possible, because the entries of a mapping usually have the same
+    fields.
+    """
     named: dict[str, list[Offer]] = {}
     for leaf in leaves:
         named.setdefault(leaf.name, []).append(leaf)
@@ -241,7 +288,7 @@ def _halves(leaves: list[Offer]) -> list[list[Offer]]:
 
 @contextmanager
 def _withdrawn(offers: Sequence[Offer]) -> Iterator[None]:
-    """Remove offers from their document for the duration of the block. Afterwards, each table has its original order again."""
+    """Remove undeclared entries from their document during the `with` block. Then restore each dict in its original order."""
     tables = {id(offer.table): offer.table for offer in offers}
     originals = [(table, table.copy()) for table in tables.values()]
     for offer in offers:
@@ -255,7 +302,11 @@ def _withdrawn(offers: Sequence[Offer]) -> Iterator[None]:
 
 
 def _is_same_refusal(wrong: Iterable[Mismatch], of_unknown_name: Iterable[Mismatch]) -> bool:
-    """Return whether the errors for an offer are those for an unknown name. They may have more words, such as a suggestion."""
+    """Return whether an undeclared key fails in the same way as it does under a made-up name.
+
+    `wrong` are the errors under the real name, and `of_unknown_name` are the errors under the made-up name. The messages in
+    `wrong` may contain additional words, such as a "did you mean" suggestion.
+    """
 
     def words(mismatches: Iterable[Mismatch]) -> dict[str, set[str]]:
         by_place: dict[str, set[str]] = {}

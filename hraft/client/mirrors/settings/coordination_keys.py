@@ -1,6 +1,7 @@
-"""Finds the keys of locks, elections and jobs below the prefix of a mirror. They are not settings, so no model gets them.
+"""Finds the keys of locks, elections and jobs below a mirror's prefix, so that they are not passed to the settings model.
 
-Otherwise, a lock named `web/maintenance` would give the field `maintenance` a table, which a lenient validator takes for true.
+These keys are not settings, and could change one. For example, a lock named `web/maintenance` creates a key below
+`web/maintenance/`. The field `maintenance` would then receive a dict, which a lenient validator treats as true.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from hraft.client.mirrors.settings.paths import folders_of
 
 
 class CoordinationKeys(NamedTuple):
-    """Names of keys, without the prefix."""
+    """The result of `coordination_keys`. Key names do not include the mirror's prefix."""
 
     #: The keys that the model must not get.
     omitted: set[str]
@@ -26,15 +27,15 @@ class CoordinationKeys(NamedTuple):
 def coordination_keys(
     model: Any, knowledge: Knowledge, prefix: str, values: Values, leases: Mapping[str, int]
 ) -> CoordinationKeys:
-    """Classify the keys of a mirror. `leases` has the lease of each key that has one."""
+    """Find the keys in `values` that belong to locks, elections and jobs. `leases` maps each leased key to its lease id."""
     omitted, candidates = set(), {}
     for name, lease in leases.items():
         last = (prefix + name).rpartition("/")[2]
         if last in (f"lock-{lease:016x}", f"leader-{lease:016x}"):
             omitted.add(name)
         elif last == f"{lease:x}":
-            # etcd clients use this name for a lock, without a value. With a value, the key can be a candidate in an etcd
-            # election, or the address that a service has registered.
+            # etcd clients name a lock key after its lease id, and leave the value empty. If such a key has a value, it can be a
+            # candidate in an etcd election, or the address that a service has registered.
             if values[name]:
                 candidates[name] = values[name]
             else:
@@ -48,9 +49,10 @@ def coordination_keys(
     }
     in_mappings = set()
     if candidates or checkpoints:
-        # A declared field can have the same name as one of these keys. A document of these keys alone shows that.
+        # A key that looks like an election candidate or a job checkpoint may really be a setting. To find out, build a document
+        # from only these keys, and see which of them the model's fields use.
         document = Document(knowledge, (), {})
-        with suppress(Exception):  # A default factory of the program has failed. The conversion reports that.
+        with suppress(Exception):  # A default factory of the application may raise. `Conversion` reports that error later.
             document.read(model, candidates | checkpoints)
         omitted |= candidates.keys() - document.used
         for name in checkpoints:

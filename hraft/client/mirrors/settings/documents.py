@@ -1,4 +1,4 @@
-"""`Document`: what the keys say, in the form that a file would have after `tomllib` or `json` has read it."""
+"""Builds a `Document` from keys: the nested dict that `tomllib` or `json` would return for an equivalent settings file."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ Values = Mapping[str, bytes]
 #: The entries of a JSON object.
 _Json = Mapping[str, object]
 
-#: The verdict for an offer whose numbers, truth values and null stay text.
+#: Marks an undeclared key (in the `verdicts` of a `Document`) whose numbers, booleans and null are passed as strings.
 AS_TEXT = "text"
 _IS_NO_TABLE = "ignores {}, because its field takes no table"
 _IS_TABLE = "passes {} to the validator of the field above it, as a table, although that field is not a model or a mapping"
@@ -58,10 +58,10 @@ _AFTER_DEFAULT = "passes {} to the model, where the default instance may take pr
 
 
 class Knowledge:
-    """What a reader has found out about its model, and keeps for the next reading."""
+    """Caches the results of inspecting a model, so that a `SettingsReader` does not repeat that work for each change."""
 
     def __init__(self) -> None:
-        # By identity, because `int | str` equals `str | int`, and some annotations cannot be hashed.
+        # Annotations are cached by `id()`, because `int | str` equals `str | int`, and some annotations are not hashable.
         self._spellings: dict[int, tuple[Any, Spelling]] = {}
         self._names: dict[int, tuple[Any, tuple[frozenset[str], tuple[str, ...]]]] = {}
         self._defaults: dict[tuple[int, int, int], tuple[Field, object]] = {}
@@ -75,7 +75,7 @@ class Knowledge:
         return self._spellings[id(annotation)][1]
 
     def names(self, model: Any) -> tuple[frozenset[str], tuple[str, ...]]:
-        """Return the declared names of a model, and the folders of those that take a table."""
+        """Return the field names that a model declares, and `name/` for each field that can have nested keys."""
         if id(model) not in self._names:
             spellings = {name: self.spelling(field.annotation) for field in fields_of(model) for name in field.names}
             folders = tuple(f"{name}/" for name, each in spellings.items() if each.containers or each.is_any)
@@ -83,18 +83,25 @@ class Knowledge:
         return self._names[id(model)][1]
 
     def default(self, field: Field) -> object:
-        """Return the default of a field, or MISSING if it has none, or one that sets nothing."""
+        """Return the default of a field, or MISSING if there is none.
+
+        A factory that is just the field's own class, as in `db: Db = field(default_factory=Db)`, sets no values, and also gives
+        MISSING.
+        """
         identity = id(field.default), id(field.default_factory), id(field.annotation)
         if identity not in self._defaults:
             default, factory = field.default, field.default_factory
             if factory is not None and self.spelling(field.annotation).containers != [factory]:
-                with suppress(TypeError):  # A factory of pydantic may need the other fields.
+                with suppress(TypeError):  # A pydantic default factory may require the other fields as an argument.
                     default = factory()
             self._defaults[identity] = field, default
         return self._defaults[identity][1]
 
     def variants(self, model: Any, values: Values) -> dict[str, list[str]]:
-        """Return the names of keys that a `BaseSettings` takes for a field in spite of their case, by its attribute."""
+        """Return the key names that differ from a field name only in case, and that a `BaseSettings` accepts for that field.
+
+        The result maps the field's attribute name to these key names.
+        """
         attributes = {name.lower(): field.attribute for field in fields_of(model) for name in field.names}
         found: dict[str, list[str]] = {}
         for name in sorted({key.partition("/")[0] for key in values} - self.names(model)[0]):
@@ -107,7 +114,7 @@ class Knowledge:
         return found
 
     def preferred_variant(self, model: Any, names: tuple[str, ...]) -> str | None:
-        """Return the name that a `BaseSettings` reads if it gets one field under several names."""
+        """Return which of `names` a `BaseSettings` uses if it receives the same field under all of them; None if it uses none."""
         if (model, names) not in self._preferred:
             arrived = collected(model, {name: name for name in names})
             self._preferred[model, names] = next((name for name in names if name in arrived.values()), None)
@@ -120,101 +127,129 @@ class Knowledge:
 
 
 class _Place(NamedTuple):
-    """Where in the model a value is."""
+    """The position of a value in the model, with the context that is needed to parse the value."""
 
-    #: Its key, or the key whose JSON contains it.
+    #: The key of the value. If the value is nested in JSON, this is the key that stores the JSON.
     key: str
     is_in_pydantic: bool = False
-    #: Whether a model above has code that may read other names than those of the fields.
+    #: Whether an enclosing model has a validator or an alias that may read names other than its declared fields.
     may_rename: bool = False
-    #: The default of the field, and what the environment and the other sources of a `BaseSettings` say about it.
+    #: Returns the default of the field, or MISSING.
     default: Callable[[], object] = lambda: MISSING
+    #: Returns the values for the field from the environment and the other sources of a `BaseSettings`.
     environment: Callable[[], list[Any]] = list
-    #: Whether an `AliasPath` leads here. Where the annotation leaves the type open, such as `bool | str` or `Any`, the value then
-    #: has the type that its text has in JSON, and a default instance does not apply. Released programs rely on that.
+    #: Whether the value is reached through a pydantic `AliasPath`. This has two effects, on which existing applications rely:
+    #: - If the annotation leaves the type open, such as `bool | str` or `Any`, the text is parsed as JSON: "true" is a boolean.
+    #: - A default instance of a nested model supplies no values.
     is_below_alias_path: bool = False
-    #: Within the JSON of the key, the names that lead here, each after a slash.
+    #: The path of the value inside the JSON that is stored at `key`, such as "/db/port".
     within: str = ""
 
 
 class Member(NamedTuple):
-    """The model of a union that the keys fit best, with its document and the keys of the offers in that."""
+    """The member of a union of models that matches the keys best.
+
+    `table` is the dict that was built for `model`, and `key` is the key of the union field. `offers` are the keys of the entries
+    in `table` that match no declared field.
+    """
 
     model: Any
     table: dict[str, object]
     key: str
     offers: list[str]
-    #: Whether another model of the union may read the offers.
+    #: Whether a different model of the union may read the undeclared keys in `offers`.
     has_rival: bool
 
 
 class Document:
-    """The document of a model, and what was noticed on the way. Names of keys are without the prefix of the mirror.
+    """Builds the nested dict for a model from its keys, and records how each key was used.
 
-    Unless their key is in `second_tries`, a validator gets durations, times and extra values as text, and a required model
-    without keys is missing. `verdicts` has AS_TEXT for an offer, or the remark with which it is left out.
+    `read` walks the model's fields recursively, parses each key according to its annotation, and stores the result in `content`.
+    Keys that match no declared field are added as `Offer` objects. The other attributes are used for retries, warnings and error
+    messages. Key names do not include the mirror's prefix.
+
+    `Conversion` may build the document several times, and adjusts it with two arguments.
+
+    `second_tries` are the keys to read in an alternative way. On the first try, pydantic validators get durations, times and
+    extra values as strings, and a required nested model without keys is left out. On the second try, those strings are parsed,
+    and the nested model is built from its defaults.
+
+    `verdicts` maps an undeclared key either to AS_TEXT, which passes its value as a string, or to a warning, which leaves the key
+    out of the document.
     """
 
     def __init__(self, knowledge: Knowledge, second_tries: Collection[str], verdicts: Mapping[str, str]) -> None:
         self._knowledge = knowledge
         self._second_tries, self._verdicts = second_tries, verdicts
-        #: The results of `_tried`. Trials share them, or each level of nested unions would multiply the work.
+        #: Caches the results of `_tried`. The trial documents that `_tried` builds share this cache, because each level of nested
+        #: unions would otherwise multiply the work.
         self._choices: dict[tuple[int, str, type, str], tuple[Any, set[str]]] = {}
         self.content: object = None
-        #: The keys that a declared field takes. The others are offered, by the key of their name in the model.
+        #: The keys that were read into a declared field, or as an extra value. Unmatched keys go into `offers`.
         self.used: set[str] = set()
+        #: The keys that were read as extra values of a pydantic model with `extra="allow"`.
         self.used_as_extra: set[str] = set()
-        #: The keys that have no effect because of another key, each with that other key.
+        #: Maps each key that has no effect to the key that takes precedence over it.
         self.hidden: dict[str, str] = {}
+        #: The entries that match no declared field, but are passed to the model anyway, by their key.
         self.offers: dict[str, Offer] = {}
-        #: The names in the JSON of a key that are no declared field.
+        #: The entries inside the JSON value of a key that match no declared field.
         self.offers_in_json: list[Offer] = []
-        #: The members of unions that have offers, inner ones first.
+        #: The chosen union members that have received undeclared keys, innermost first.
         self.members: list[Member] = []
-        #: For the key of each union with keys below it, the member by which these keys were read, and these keys.
+        #: Maps the key of each union field with nested keys to a pair: the union member that was chosen, and the nested keys.
         self.union_choices: dict[str, tuple[Any, Values]] = {}
-        #: Sentences about keys that may be lost, with {} for the key.
+        #: Warnings about keys whose value may be lost, by key. Each is a format string with {} in place of the key.
         self.remarks: dict[str, str] = {}
-        #: The model that was read from each folder, and for the folder of each mapping how its entries were read.
+        #: The model class that was read from each folder.
         self.models: dict[str, Any] = {}
+        #: For each folder that was read as a mapping, the parser of its values.
         self.mappings: dict[str, Spelling] = {}
-        #: What `second_tries` would change: texts, required models with the folders that they are in, and extra values.
+        #: The keys that were passed to pydantic as strings, but that a second try would parse, for example as a duration.
         self.respellable: set[str] = set()
+        #: Maps each required nested model that was left out, because it has no keys, to its parent folder. A second try would
+        #: build the model from its defaults.
         self.left_missing: dict[str, str] = {}
+        #: The extra values (pydantic's `extra="allow"`) that were passed as strings. A second try would guess their types.
         self.extras: set[str] = set()
-        #: Keys that were read as text although they look like another allowed type, and the other way round.
+        #: Keys that were read as strings, although they look like another type that their field allows.
         self.kept_as_text: set[str] = set()
+        #: Keys that were parsed, although their field would also accept the unparsed string.
         self.not_kept_as_text: set[str] = set()
-        #: Keys that were read as text because their field takes nothing else.
+        #: Keys that were read as strings because their field accepts nothing else.
         self.only_text: set[str] = set()
-        #: Keys whose meaning depends on a choice among models and mappings that the keys do not decide.
+        #: Ambiguous keys: they match several of the models and mappings that their field allows, with different meanings.
         self.undecided: set[str] = set()
         #: The folders of the mappings that are declared as an `OrderedDict`.
         self.ordered: set[str] = set()
-        #: Keys that are needed because a default cannot provide their value again.
+        #: Keys that are missing and must be set. A validator has changed their value in the default instance of their model, so
+        #: that value cannot be passed to the model a second time.
         self.needed: list[str] = []
-        #: Keys that are not set, and whose value is an argument of the default instance of their model.
+        #: Keys that are not set, and whose value was taken from the default instance of their model, such as `Db(port=6432)`.
         self.from_defaults: list[str] = []
 
     def read(self, model: Any, values: Values) -> Document:
         """Fill the document from the keys of a mirror, and return it."""
-        # Consul has an empty key for each folder.
+        # Skip the empty keys that Consul creates for folders.
         values = {name: value for name, value in values.items() if value or (name and not name.endswith("/"))}
         container = next(iter(self._knowledge.spelling(model).containers), model)
         self.content = self._below(container, "", values, _Place("", is_pydantic(model), may_rename(model)))
         return self
 
     def keys_without_field(self, model: Any, values: Values) -> set[str]:
-        """Return those of the keys that no declared field of another model would take."""
+        """Return the keys in `values` that would match no declared field if they were read as `model`."""
         return values.keys() - Document(self._knowledge, (), {}).read(model, values).used
 
     # --- keys ------------------------------------------------------------------------------------
 
     def _value(self, spelling: Spelling, place: _Place, own: bytes | None, below: Values, in_json: object = MISSING) -> object:
-        """Return the document of a field: its own key, and for models and mappings the keys below it, which take precedence.
+        """Return the value of one field for the document, or MISSING if no key sets it.
 
-        `in_json` is what the JSON of an outer key has for the field. The field's own key replaces that value as a whole. The
-        keys below the field replace only parts of it.
+        `own` is the value of the field's own key, such as `db`, or None. `below` has the nested keys, such as `db/port`. For a
+        model or a mapping, the nested keys take precedence over `own`.
+
+        `in_json` is the value for this field in the JSON of a parent key. `own` replaces that value completely, whereas the
+        nested keys replace only parts of it.
         """
         containers = spelling.containers or ([dict] if spelling.is_any else [])
         found = MISSING if own is None else spelling.read(own)
@@ -239,13 +274,14 @@ class Document:
         folder, given = f"{place.key}/", found if isinstance(found, dict) else {}
         container = containers[0] if len(containers) == 1 else self._choose(containers, folder, below, place, given)
         if own is None and given and self._tagged(containers, lambda name, _: given.get(name, MISSING)) not in (None, container):
-            given = {}  # The keys have chosen another model of the union than the outer JSON describes.
+            given = {}  # Drop the JSON of the parent key: it describes a different member of the union than the nested keys do.
         if len(containers) > 1:
             self.union_choices[place.key] = container, below
         offers_count = len(self.offers)
         document = self._below(container, folder, below, place, given)
         if len(containers) > 1 and is_pydantic(container) and isinstance(default := place.default(), container):
-            # pydantic chooses among the models again, and needs the tag for that.
+            # pydantic selects the union member again during validation, and needs the tag (a `Literal` field) for that. If no key
+            # sets the tag, copy it from the default instance.
             for field in fields_of(container):
                 if get_origin(field.annotation) is Literal and field.names and not _is_set(field, document):
                     document[field.key] = getattr(default, field.attribute)
@@ -266,7 +302,7 @@ class Document:
             self.not_kept_as_text.add(key)
 
     def _choose(self, containers: list[Any], folder: str, values: Values, place: _Place, given: Mapping[str, object]) -> Any:
-        """Return the model of a union that its tag names, or else the first one that takes the most keys."""
+        """Choose the union member for these keys: the member that the tag names, or else the first that uses the most keys."""
 
         def tag(name: str, spelling: Spelling) -> object:
             return spelling.read(values[name]) if name in values else given.get(name, MISSING)
@@ -283,7 +319,10 @@ class Document:
     def _tried(
         self, containers: list[Any], folder: str, values: Values, place: _Place, given: Mapping[str, object]
     ) -> tuple[Any, set[str]]:
-        """Return the container that has a place for the most keys, and those keys if another one reads them differently."""
+        """Read the keys as each member of a union, and return the member that uses the most keys, with the ambiguous keys.
+
+        The keys that it uses are ambiguous if another member uses the same keys, but parses them differently.
+        """
         default = place.default()
         trials = []
         for container in sorted(containers, key=lambda kind: kind is not type(default)):
@@ -295,12 +334,13 @@ class Document:
         declared, reading = best.used - best.used_as_extra, best._reading()
         tied = [(container, trial) for container, trial in trials if trial.used - trial.used_as_extra == declared]
         is_undecided = any(trial._reading() != reading for _, trial in tied)
-        if is_undecided:  # A model that refuses the values must not decide how they are read.
+        if is_undecided:  # Among the tied members, prefer one that does not reject the values.
             tied.sort(key=lambda each: each[1] is not best)
             chosen = next(
                 (container for container, trial in tied if not trial._is_refused_by(_of_pydantic(container, place))), chosen
             )
-        # If pydantic cannot read a duration as it is spelled, it takes another model in place of reporting that.
+        # The `respellable` keys, such as durations, always count as ambiguous. If pydantic cannot parse such a string, it
+        # silently chooses another member of the union, and reports no error.
         return chosen, best.used if is_undecided else best.respellable
 
     def _is_refused_by(self, model: Any) -> bool:
@@ -309,11 +349,17 @@ class Document:
         return not all(each.is_extra for each in attempt(model, self.content)[1])
 
     def _reading(self) -> object:
-        """Return what the keys mean. Equal content is not enough: a Decimal, too, is passed on as text."""
+        """Return a value that is equal for two documents only if they interpret the keys in the same way.
+
+        Comparing `content` is not enough, because a `Decimal` field and a `str` field both have a string there.
+        """
         return repr(self.content), self.only_text, self.kept_as_text
 
     def _tagged(self, containers: list[Any], read: Callable[[str, Spelling], object]) -> Any:
-        """Return the model whose tag or fields with fixed values are those that `read` returns, or None."""
+        """Return the union member whose tag, or whose `Literal` and `Enum` fields, match the input; None if no member does.
+
+        `read(name, spelling)` returns the input value for a field name, or MISSING.
+        """
         for model in filter(is_model, containers):
             if (tag := tag_of(model)) is not None:
                 wanted = [(tag[0], Spelling(Literal[tag[1]]))]
@@ -328,7 +374,10 @@ class Document:
     def _below(
         self, container: Any, folder: str, values: Values, place: _Place, given: Mapping[str, object] = {}
     ) -> dict[str, object]:
-        """Return the document of a model or a mapping from the keys in its folder. `given` is the JSON of its own key."""
+        """Build the dict for a model or a mapping from the keys in its folder.
+
+        `given` is the JSON object that is stored in the model's or mapping's own key. The keys in the folder override it.
+        """
         document = self._adjusted_entries(container, place, given)
         if has_fields(container):
             return self._model(container, folder, values, place, document, given)
@@ -340,7 +389,11 @@ class Document:
     def _entries(
         self, spelling: Spelling, folder: str, values: Values, place: _Place, document: dict[str, object], given: _Json
     ) -> None:
-        """Add the entries of a mapping. A slash leads into an entry if that can be a model or mapping, or else is in its name."""
+        """Add the entries of a mapping to `document`.
+
+        If the values of the mapping can be models or mappings, the key `a/b` is the item `b` of the entry `a`. Otherwise, it is
+        an entry named `a/b`.
+        """
         self.mappings[folder] = spelling
         groups: dict[str, dict[str, bytes]] = {}
         has_tables = spelling.containers or (spelling.is_any and place.is_below_alias_path)
@@ -359,7 +412,7 @@ class Document:
             item = self._value(spelling, entry, values.get(name), below, given.get(name, MISSING))
             if item is MISSING:
                 continue
-            # A name with slashes leads into a table that the JSON of the mapping has.
+            # If the mapping's own JSON already has a nested dict `a`, the key `a/b` sets `b` inside that dict.
             table, path = document, name.split("/") if name.partition("/")[0] in tables and name not in document else [name]
             while len(path) > 1 and "/".join(path) not in table and isinstance(inner := table.setdefault(path[0], {}), dict):
                 table, path = inner, path[1:]
@@ -385,7 +438,8 @@ class Document:
         others, variants = values, self._knowledge.variants(model, values) if has_sources else {}
         if variants:
             fields = [field._replace(names=(*field.names, *variants.get(field.attribute, ()))) for field in fields]
-        # pydantic takes a table for an extra value unless an alias path finds something in it.
+        # Use the synthetic field for an `AliasPath` only if the path leads to a value. Otherwise, pydantic treats the dict at the
+        # start of the path as an extra value.
         tables = [table for table in alias_tables(model) if any(_has_value(values, given, path) for path in table.paths)]
         if variants or tables:
             fields = [*tables, *fields]
@@ -394,7 +448,8 @@ class Document:
         offered = self._offer(model, folder, others, place, document, has_alias_table=bool(tables) or place.is_below_alias_path)
         may_be_renamed = bool(offered) and place.may_rename
         if has_sources:
-            # Plain values come first, because a source may depend on them, for example to choose its file.
+            # Fill the plain fields before the nested ones. A settings source may depend on a plain value, for example to choose
+            # its file.
             fields = sorted(fields, key=lambda field: bool(self._knowledge.spelling(field.annotation).containers))
             of_sources = cache(
                 lambda: collected(model, {name: each for name, each in document.items() if type(each) is not dict})
@@ -432,12 +487,13 @@ class Document:
                         keys = (key for key in values if key in offered or key.partition("/")[0] in offered)
                         self.remarks.update((folder + key, _AFTER_DEFAULT) for key in keys)
             elif field.is_required and len(spelling.kinds) == 1 and is_model(spelling.kinds[0]):
-                if not all(isinstance(each, Mapping) for each in environment()):  # A source has the whole instance.
+                if not all(isinstance(each, Mapping) for each in environment()):  # A settings source provides the whole instance.
                     continue
                 if may_be_renamed and inner.key not in self._second_tries:
                     self.left_missing[inner.key] = folder
                     continue
-                document[first] = self._below(spelling.kinds[0], f"{inner.key}/", {}, inner)  # Its fields may have defaults.
+                # The required nested model has no keys. Build it anyway, because its fields may have defaults.
+                document[first] = self._below(spelling.kinds[0], f"{inner.key}/", {}, inner)
         if variants or has_alternative_names(model):
             self._note_hidden_names(model, fields, folder, values, document)
         return document
@@ -462,7 +518,8 @@ class Document:
                 continue
             in_json = MISSING
             if given and not is_filled:
-                # The JSON may use another name of the field, which the library might prefer to the key.
+                # The model's JSON may set this field under an alias. Remove that entry, because the library might prefer it to
+                # the value of the key.
                 in_json = next((given[each] for each in field.names if each in given), MISSING)
                 for other in field.names:
                     if other != name:
@@ -472,11 +529,14 @@ class Document:
                 document[name], is_filled = item, True
 
     def _note_hidden_names(self, model: Any, fields: Sequence[Field], folder: str, values: Values, document: _Json) -> None:
-        """Note the keys of each field that has values under several names. pydantic reads only the first name that it finds."""
+        """Record in `hidden` the keys that are ignored because their field is also set under another name.
+
+        If a field has values under several of its aliases, pydantic reads only the first alias that it finds.
+        """
         read, hidden = set[str](), dict[str, str]()
         for field in fields:
             present = [key_of(path) for path in field.lookups if value_at(document, names_of(path)) is not MISSING]
-            # A `BaseSettings` also takes a name in another case.
+            # A `BaseSettings` also accepts names that differ in case, so ask it which name it prefers.
             names = tuple(name for name in document if name in field.names)
             if len(names) > max(1, len(present)) and (preferred := self._knowledge.preferred_variant(model, names)):
                 present = [preferred, *(name for name in names if name != preferred)]
@@ -489,9 +549,10 @@ class Document:
     def _offer(
         self, model: Any, folder: str, values: Values, place: _Place, document: dict[str, object], has_alias_table: bool
     ) -> set[str]:
-        """Add the keys of a folder that no declared field takes to its document. Return the names that they have there."""
+        """Add the keys in `folder` that match no declared field to `document`. Return the names of the added entries."""
         declared, starts = self._knowledge.names(model)
-        # Extra values are strings, except in a model that fills a field from a key with another name. See `Conversion`.
+        # Extra values (`extra="allow"`) are passed as strings, unless the model fills a field from a key with a different name.
+        # An `AliasPath` is detected here. A validator that does so is detected by `Conversion`, which then retries.
         has_string_extras = pydantic_config(model).get("extra") == "allow" and not has_alias_table
         groups: dict[str, dict[str, bytes]] = {}
         extra: dict[str, bytes] = {}
@@ -504,7 +565,9 @@ class Document:
             elif (verdict := self._verdicts.get(folder + name, AS_TEXT)) != AS_TEXT:
                 self.remarks[folder + key] = verdict
             elif name in declared and not place.is_in_pydantic and not _has_attrs_class(model, name):
-                self.remarks[folder + key] = _IS_NO_TABLE  # It would be hraft that calls a class with it, and not msgspec.
+                # Leave the key out. msgspec would not convert a dict for this field, so hraft's decode hook would call the
+                # field's class with the dict.
+                self.remarks[folder + key] = _IS_NO_TABLE
             elif has_string_extras and name not in declared and folder + name not in self._second_tries:
                 extra[key] = value
                 self.used_as_extra.add(folder + key)
@@ -528,7 +591,10 @@ class Document:
     # --- within the value of one key -------------------------------------------------------------
 
     def _adjusted(self, spelling: Spelling, place: _Place, found: object, is_in_json: bool = True) -> object:
-        """Return a value, or a part of its JSON, in a form that both libraries read in the same way."""
+        """Normalize a parsed value recursively, so that msgspec and pydantic interpret it in the same way.
+
+        `is_in_json` is true if `found` is nested in the JSON of a key, and false if it is the whole value of the key.
+        """
         if isinstance(found, str):
             if is_in_json and spelling.may_be_other(found, is_in_json):
                 self.kept_as_text.add(place.key)
@@ -614,7 +680,7 @@ def _has_attrs_class(model: Any, name: str) -> bool:
 
 
 def _may_be_name_with_slash(spelling: Spelling, value: bytes) -> bool:
-    """Return whether a key with a slash can be either an entry of a mapping, or a part of an entry."""
+    """Return whether a key `a/b` in a mapping is ambiguous: an entry named `a/b`, or the item `b` of the entry `a`."""
     if spelling.is_any:
         return True
     if not spelling.containers or len(spelling.kinds) == len(spelling.containers):
@@ -627,7 +693,10 @@ def _takes_null_for_model(spelling: Spelling) -> bool:
 
 
 def _entries_with_model(spelling: Spelling, values: Values) -> set[str]:
-    """Return the entries of a mapping that have a model. A null below another name is an entry with a slash in its name."""
+    """Return the names of the mapping entries that have their own key, or a nested key that matches a model field.
+
+    If `a` is not among these names, the caller reads a key `a/b` with the value null as an entry named `a/b`.
+    """
     fields = {each for model in spelling.containers for field in fields_of(model) for each in field.names}
     paths = (key.split("/") for key in values)
     return {path[0] for path in paths if path[0] and (len(path) == 1 or path[1] in fields)}

@@ -1,4 +1,4 @@
-"""Finds the keys that have no effect on the settings, and words the warnings of a mirror about them."""
+"""Finds the keys that have no effect on the settings, and writes the warnings that a mirror logs about them."""
 
 from __future__ import annotations
 
@@ -15,13 +15,14 @@ from hraft.client.mirrors.settings.models import alias_tables, class_of, fields_
 from hraft.client.mirrors.settings.offers import Offer
 from hraft.client.mirrors.settings.paths import field_at, folders_of
 
-#: How similar the name of a key must be to the name of a field for a suggestion, from 0 to 1.
+#: The minimum similarity (0 to 1) between a key name and a field name for a "did you mean" suggestion.
 _SUGGESTION_RATIO = 0.6
-#: After one change, at most so many keys get an explanation. If there are more keys than this, they all share one line.
+#: The most ignored keys that get an explanation after one change of the keys. If there are more keys than this to report, they
+#: are combined into one log line.
 _EXPLAINED_COUNT = 10
-#: The most keys that a shared line names.
+#: The most keys that are listed by name in a combined log line.
 _LISTED_COUNT = 100
-#: After one change, the most names that are compared with the names of fields.
+#: The most ignored keys that are compared with the field names after one change of the keys, to find suggestions.
 _COMPARED_COUNT = 200
 _NOT_IN_MEMBER = (
     "passes {} to a union, but the model that pydantic has chosen has no such field; "
@@ -30,26 +31,34 @@ _NOT_IN_MEMBER = (
 
 
 class IgnoredKeys:
-    """Remembers which keys a mirror has reported, so that it reports each key once. Names are without the prefix."""
+    """Tracks the ignored keys that a mirror has reported, so that it reports each key only once.
+
+    Key names are stored without the mirror's prefix.
+    """
 
     def __init__(self, prefix: str) -> None:
         self._prefix = prefix
         self._reported: set[str] = set()
         self._remarks: Mapping[str, str] = {}
-        #: The keys without a field that a validator reads, and the names of all keys when that was last checked.
+        #: The keys that match no declared field, but that a validator was found to read.
         self._read: set[str] = set()
+        #: The names of all keys at the time when `_read` was last checked.
         self._checked_names: Collection[str] = ()
         self._has_warned_of_prefix = False
 
     def new_warnings(self, conversion: Conversion, values: Values) -> list[str]:
-        """Return the lines about the keys that were not reported before. Each line continues "the mirror of PREFIX"."""
+        """Return warnings about the keys that have not been reported yet.
+
+        Each warning is the rest of a sentence that begins with "the mirror of PREFIX".
+        """
         document = conversion.document
         unused = unused_keys(document, values)
         self._reported &= unused
         self._read &= unused
         unchecked = unused - self._reported - self._read - document.remarks.keys()
         if self._read:
-            # A validator stops reading the old name of a field when the new name appears beside it.
+            # When a key is added to a model's folder, check the keys in that folder again. For example, a validator that reads
+            # the old name of a field stops doing so when a key with the new name appears.
             folders = tuple({_model_folder(document, name) for name in values.keys() - self._checked_names})
             unchecked |= {name for name in self._read if name.startswith(folders)}
         if is_reading_unknown(conversion):
@@ -93,7 +102,7 @@ class IgnoredKeys:
         return listed if len(names) <= _LISTED_COUNT else f"{listed} and {len(names) - _LISTED_COUNT:,} more"
 
     def _explanation(self, document: Document, name: str) -> str | None:
-        """Return the likely reason why a key is not read, as the end of a sentence."""
+        """Return the likely reason why a key is ignored, as a clause to append to the warning; None if there is no hint."""
         if name in document.hidden:
             return f", because {self._prefix + document.hidden[name]!r} takes precedence"
         if name.startswith("/") and self._prefix and not self._prefix.endswith("/"):
@@ -114,18 +123,25 @@ class IgnoredKeys:
 
 
 def unused_keys(document: Document, values: Values) -> set[str]:
-    """Return the keys that no declared field takes or that are hidden, except for the empty keys that Consul has for folders."""
+    """Return the keys that match no declared field, or that another key overrides.
+
+    The empty keys that Consul creates for folders are not included.
+    """
     unused = (values.keys() - document.used) | (document.hidden.keys() & values.keys())
     return {name for name in unused if values[name] or (name and not name.endswith("/"))}
 
 
 def is_reading_unknown(conversion: Conversion) -> bool:
-    """Return whether the model may read keys without a field, and there is no instance that would show which ones."""
+    """Return whether it is impossible to tell which undeclared keys the model reads.
+
+    That is the case if a validator or an alias may read such keys, and validation has failed, so that there is no instance to
+    examine.
+    """
     return bool(conversion.wrong) and any(map(may_rename, conversion.document.models.values()))
 
 
 def read_offers(conversion: Conversion, offers: Collection[Offer], is_thorough: bool) -> tuple[list[Offer], set[str]]:
-    """Return the offers that the model reads, and the keys within their tables that it does not read."""
+    """Return the undeclared entries that the model reads, and the keys nested in those entries that it does not read."""
     read = conversion.read_among(offers, is_thorough)
     leaves = [leaf for offer in read for leaf in offer.leaves()]
     unread = {leaf.key for leaf in leaves}.difference(leaf.key for leaf in conversion.read_among(leaves, is_thorough))
@@ -133,12 +149,12 @@ def read_offers(conversion: Conversion, offers: Collection[Offer], is_thorough: 
 
 
 def extra_offers(offers: Iterable[Offer]) -> list[Offer]:
-    """Return the offers that a model keeps as extra values."""
+    """Return the undeclared entries that their model keeps because it has pydantic's `extra="allow"`."""
     return [offer for offer in offers if pydantic_config(offer.model).get("extra") == "allow"]
 
 
 def _read_without_field(conversion: Conversion, names: Collection[str]) -> set[str]:
-    """Return those of the keys without a field that the model reads nevertheless."""
+    """Return the keys among `names` that the model reads although they match no declared field."""
     document = conversion.document
     if not names or not document.offers:
         return set()
@@ -149,12 +165,12 @@ def _read_without_field(conversion: Conversion, names: Collection[str]) -> set[s
 
 
 def _keys_of_other_members(conversion: Conversion) -> set[str]:
-    """Return the keys that fit one model of a union, where pydantic has chosen another model that lacks their field."""
+    """Return the keys that were parsed for one model of a union, but have no field in the model that pydantic chose."""
     found = set()
     for key, (expected, values) in conversion.document.union_choices.items() if not conversion.wrong else ():
         chosen: Any = type(field_at(conversion.instance, tuple(key.split("/"))))
         if chosen is not class_of(expected) and is_model(chosen):
-            with suppress(Exception):  # A default factory of the program has failed.
+            with suppress(Exception):  # A default factory of the application may raise.
                 found |= {f"{key}/{name}" for name in conversion.document.keys_without_field(chosen, values)}
     return found
 
@@ -171,7 +187,7 @@ def _is_entry(document: Document, folder: str) -> bool:
 
 
 def _lacks_annotation(model: Any, name: str) -> bool:
-    """Return whether a class has an attribute with a plain value and no annotation, such as `page_size = 20`."""
+    """Return whether the model's attribute `name` has a plain value but no annotation, such as `page_size = 20`."""
     for kind in class_of(model).__mro__:
         if isinstance(vars(kind).get(name), str | int | float | list | dict | tuple) and not name.startswith("_"):
             return all(field.attribute != name for field in fields_of(model))
@@ -182,7 +198,7 @@ def _lacks_annotation(model: Any, name: str) -> bool:
 
 
 def suggested_key(document: Document, name: str) -> str | None:
-    """Return the key that may be meant by an ignored key."""
+    """Return the key that was probably intended by the ignored key `name`, or None if no field is similar."""
     folder = _model_folder(document, name)
     meant = _meant(name[len(folder) :], document.models[folder]) if folder in document.models else None
     return meant and folder + meant
@@ -209,6 +225,6 @@ def most_similar(name: str, model: Any, ratio: float = _SUGGESTION_RATIO) -> str
     keys |= {normalized(key_of(path)): key_of(path) for field in fields for path in field.paths}
     keys |= {normalized(each): each for field in fields for each in reversed(field.names)}
     plain = normalized(name.strip())
-    # Two letters in the wrong order leave little of a short name.
+    # Also accept the same letters in another order, because two swapped letters give a short name a low similarity ratio.
     swapped = (each for each in keys if len(each) > 3 and sorted(each) == sorted(plain))
     return next((keys[each] for each in (*get_close_matches(plain, keys, 1, ratio), *swapped)), None)

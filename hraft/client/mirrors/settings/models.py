@@ -1,4 +1,7 @@
-"""The fields of dataclasses, Structs and pydantic models, and the calls of their libraries. pydantic is never imported here."""
+"""Inspects the fields of dataclasses, msgspec Structs and pydantic models, and calls their libraries to validate documents.
+
+pydantic is never imported here. It is used only if the application has imported it.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from typing import Annotated, Any, Final, NamedTuple, TypedDict, TypeVar, Union,
 
 import msgspec
 
-#: A field without a value, or without a default.
+#: The sentinel for an absent value or an absent default.
 MISSING: Any = object()
 _MODELS_COUNT = 1024
 
@@ -23,9 +26,9 @@ AliasPath = tuple[str | int, ...]
 
 
 class Field(NamedTuple):
-    """A field that documents can fill."""
+    """A field of a model, described in the same way for dataclasses, Structs and pydantic models."""
 
-    #: What it may be called in documents. The first name is the usual one. A field that has only `paths` has no name.
+    #: The names under which a document can set the field, the usual name first. Empty if the field has only alias `paths`.
     names: tuple[str, ...]
     annotation: Any
     is_required: bool
@@ -34,7 +37,7 @@ class Field(NamedTuple):
     default_factory: Callable[..., object] | None = None
     #: For each `AliasPath` of the field, the names and list indexes that lead to its value.
     paths: tuple[AliasPath, ...] = ()
-    #: For a field of pydantic, its names and its paths in the order in which pydantic tries them.
+    #: For a pydantic field, its names and alias paths in the order in which pydantic tries them.
     lookups: tuple[AliasPath, ...] = ()
 
     @property
@@ -81,14 +84,14 @@ def has_fields(kind: Any) -> bool:
 
 
 def is_container(kind: Any) -> bool:
-    """Return whether this is a model or a mapping, which can have keys below its own."""
+    """Return whether a type is a model or a mapping. A field of such a type can have nested keys, such as `db/port`."""
     return is_model(kind) or is_class(get_origin(kind) or kind, Mapping)
 
 
 def item_annotation(mapping: Any) -> Any:
     """Return the annotation of the values of a mapping."""
     arguments = get_args(mapping)
-    return arguments[1] if len(arguments) == 2 else int if arguments else Any  # A Counter has one.
+    return arguments[1] if len(arguments) == 2 else int if arguments else Any  # `Counter[K]` has only a key type.
 
 
 def pydantic_config(model: Any) -> Mapping[str, Any]:
@@ -115,7 +118,7 @@ def alternatives(annotation: Any) -> list[Any]:
 
 @lru_cache(_MODELS_COUNT)
 def fields_of(model: Any) -> tuple[Field, ...]:
-    """Return the fields of a model or a TypedDict, as far as they are declared. The library may read other names, too."""
+    """Return the declared fields of a model or a TypedDict. Validation may also read names that are not declared."""
     kind = class_of(model)
     if issubclass(kind, msgspec.Struct):
         return tuple(
@@ -130,7 +133,7 @@ def fields_of(model: Any) -> tuple[Field, ...]:
 def _declared_fields(model: Any) -> Iterable[Field]:
     if is_pydantic(model):
         if not getattr(model, "__pydantic_complete__", True) and hasattr(model, "model_rebuild"):
-            model.model_rebuild()  # It names a class that is defined after it.
+            model.model_rebuild()  # Resolve forward references to classes that are defined after the model.
         computed = computed_names(model)
         return (_pydantic_field(model, name, info) for name, info in _infos(model).items() if name not in computed)
     if not dataclasses.is_dataclass(model):
@@ -145,7 +148,7 @@ def _declared_fields(model: Any) -> Iterable[Field]:
 
 
 def _own_annotations(kind: type) -> Mapping[str, Any]:
-    """Return the annotations in the body of a class. They may use names that exist only for type checkers."""
+    """Return the annotations in a class body, without failing on names that are imported only for type checkers."""
     if sys.version_info >= (3, 14):
         import annotationlib
 
@@ -165,7 +168,8 @@ def _annotation_of(kind: Any, attribute: str) -> Any:
     }
     stand_in = type(owner.__name__, (), namespace)
     module_names = getattr(sys.modules.get(owner.__module__), "__dict__", {})
-    # As in `get_type_hints`, a name of the module takes precedence over a name of the class, which may be a field's default.
+    # The namespaces are swapped on purpose, as in `get_type_hints`: module names must take precedence over class attributes,
+    # because a class attribute may be the default of a field with the same name as a type.
     return get_type_hints(stand_in, globalns=dict(vars(owner)), localns=module_names, include_extras=True)[attribute]
 
 
@@ -206,7 +210,7 @@ def _pydantic_field(model: Any, name: str, info: Any) -> Field:
     paths = tuple(path for path in all_paths if len(path) > 1)
     by_name = [name] if config.get("validate_by_name", config.get("populate_by_name")) or not all_paths else []
     names = tuple(dict.fromkeys((*aliases, *by_name)))
-    is_text = any(type(each).__name__ == "Json" for each in info.metadata)  # pydantic wants to parse it.
+    is_text = any(type(each).__name__ == "Json" for each in info.metadata)  # pydantic parses a `Json` field itself.
     default = MISSING if info.is_required() or info.default_factory else info.default
     is_required = info.is_required() and not paths  # An AliasPath may provide the value.
     lookups = tuple(dict.fromkeys((*all_paths, *((each,) for each in by_name))))
@@ -220,11 +224,13 @@ def has_alternative_names(model: Any) -> bool:
 
 @lru_cache(_MODELS_COUNT)
 def alias_tables(model: Any) -> tuple[Field, ...]:
-    """Return an invented field for each name with which the alias paths of a model begin, unless a real field has that name.
+    """Return a synthetic field for each first name of the model's alias paths, unless a real field has that name.
 
-    For `wait: timedelta` with `AliasPath("db", "timeout")`, that is a field `db`, whose annotation is a TypedDict with the field
-    `timeout: timedelta`. So the key `db/timeout` is read by its declared type, as in a nested model. A validator that gets
-    the raw input may take other types than its annotation, so the keys of such a field are left to `offers`.
+    For `wait: timedelta` with `AliasPath("db", "timeout")`, the result is a field `db`, whose annotation is a TypedDict with the
+    field `timeout: timedelta`. So the key `db/timeout` is parsed by its declared type, as in a nested model.
+
+    A field is skipped if a validator gets its raw input, because the validator may accept types other than the annotation. The
+    keys of such a field are treated as undeclared (see `offers`).
     """
     declared = {name for field in fields_of(model) for name in field.names}
     tables: dict[str, list[tuple[AliasPath, Any]]] = {}
@@ -239,7 +245,7 @@ def alias_tables(model: Any) -> tuple[Field, ...]:
 
 
 def _has_input_validator(model: Any, field: Field) -> bool:
-    """Return whether code of the program gets the value of a pydantic field, or a part of it, before pydantic converts it."""
+    """Return whether application code gets the raw value of a pydantic field, or a part of it, before pydantic converts it."""
     decorators = (each.info for each in class_of(model).__pydantic_decorators__.field_validators.values())
     if any(each.mode != "after" and {field.attribute, "*"}.intersection(each.fields) for each in decorators):
         return True
@@ -250,7 +256,10 @@ def _has_input_validator(model: Any, field: Field) -> bool:
 
 
 def _annotation_along(leaves: list[tuple[AliasPath, Any]], depth: int) -> Any:
-    """Return the annotation of the place to which the first `depth` parts of these alias paths lead."""
+    """Build the annotation for the value at the first `depth` parts of some alias paths, which all share those parts.
+
+    `leaves` has each alias path with the annotation of its field.
+    """
     parts: dict[str | int, list[tuple[AliasPath, Any]]] = {}
     for path, annotation in leaves:
         if len(path) == depth:
@@ -265,7 +274,10 @@ def _annotation_along(leaves: list[tuple[AliasPath, Any]], depth: int) -> Any:
 
 @lru_cache(_MODELS_COUNT)
 def computed_names(model: Any) -> frozenset[str]:
-    """Return the fields that are no arguments. `init=False` has this meaning only in a dataclass."""
+    """Return the names of the fields with `init=False`, which are not constructor arguments.
+
+    The result is empty unless the model is a dataclass, because only there does `init=False` have this meaning.
+    """
     if not dataclasses.is_dataclass(kind := class_of(model)):
         return frozenset()
     of_pydantic = (name for name, info in _infos(kind).items() if info.init is False)
@@ -274,7 +286,11 @@ def computed_names(model: Any) -> frozenset[str]:
 
 @lru_cache(_MODELS_COUNT)
 def may_rename(model: Any) -> bool:
-    """Return whether the schema of a pydantic model has an `AliasPath`, or code of the program that gets unvalidated input."""
+    """Return whether a pydantic model may read names other than those of its declared fields.
+
+    That is possible if its schema contains an `AliasPath`, or application code that gets unvalidated input, such as a "before"
+    validator or a custom `__init__`.
+    """
     parts = [dict(model.__pydantic_core_schema__)] if is_pydantic(model) else []
     for part in parts:
         code = part["cls"].__init__ if part.get("custom_init") is True else None
@@ -283,7 +299,7 @@ def may_rename(model: Any) -> bool:
         if code is not None and str(getattr(code, "__module__", "")).partition(".")[0] not in ("pydantic", "pydantic_settings"):
             return True
         alias = part.get("validation_alias")  # A name, a path, or a list of paths.
-        if alias is not None and part.get("type") == "dataclass-field":  # `fields_of` cannot see it in a plain dataclass.
+        if alias is not None and part.get("type") == "dataclass-field":  # `fields_of` misses aliases in plain dataclasses.
             return True
         if isinstance(alias, list) and any(len(path) > 1 for path in (alias if isinstance(alias[0], list) else [alias])):
             return True
@@ -292,7 +308,8 @@ def may_rename(model: Any) -> bool:
 
 
 def _inner_schemas(schema: Mapping[str, Any]) -> Iterator[Any]:
-    named = ("fields", "choices")  # Their dictionaries are no schemas, and have the names of the program.
+    # The dicts under these keys are not schemas themselves. They map the application's field names or union tags to schemas.
+    named = ("fields", "choices")
     for name, value in schema.items():
         if name not in ("metadata", "serialization", "default", "config"):
             inner = value.values() if name in named and isinstance(value, dict) else value if isinstance(value, list) else [value]
@@ -301,7 +318,10 @@ def _inner_schemas(schema: Mapping[str, Any]) -> Iterator[Any]:
 
 @lru_cache(_MODELS_COUNT)
 def options_of(model: Any) -> frozenset[str]:
-    """Return the arguments of a `BaseSettings` that are no values. With `_env_file`, a key could make a program read any file."""
+    """Return the constructor arguments of a `BaseSettings` that are options and not fields, such as `_env_file`.
+
+    Keys with these names must not be passed to the model: a key `_env_file` could make the application read any file.
+    """
     if not is_settings(model):
         return frozenset()
     names = inspect.signature(sys.modules["pydantic_settings"].BaseSettings.__init__).parameters
@@ -310,7 +330,10 @@ def options_of(model: Any) -> frozenset[str]:
 
 @lru_cache(_MODELS_COUNT)
 def forbids_unknown_fields(model: Any) -> bool:
-    """Return whether msgspec would refuse each other name. Its errors tell only the first one."""
+    """Return whether a Struct has `forbid_unknown_fields`.
+
+    Callers need to know this in advance, because msgspec's error names only the first unknown field.
+    """
     return bool(getattr(getattr(class_of(model), "__struct_config__", None), "forbid_unknown_fields", False))
 
 
@@ -325,7 +348,10 @@ def tag_of(model: Any) -> tuple[str, object] | None:
 
 
 class OwnDocument(dict[str, object]):
-    """The document of a model that msgspec cannot create rightly. `convert` converts its fields, and calls its class."""
+    """The input dict for a model that msgspec cannot instantiate correctly (see `needs_own_document`).
+
+    `convert` converts each field separately, and then calls the model class itself.
+    """
 
     def __init__(self, model: Any) -> None:
         super().__init__()
@@ -334,7 +360,11 @@ class OwnDocument(dict[str, object]):
 
 @lru_cache(_MODELS_COUNT)
 def needs_own_document(model: Any) -> bool:
-    """Return whether a dataclass or Struct has computed fields, which msgspec demands, or constraints that it ignores."""
+    """Return whether hraft must instantiate a dataclass or Struct itself, because msgspec would not do it correctly.
+
+    That is the case if the model has `init=False` fields, for which msgspec requires a value. It is also the case if a field has
+    pydantic or `annotated_types` constraints, which msgspec ignores.
+    """
     if is_pydantic(model) or not is_model(model):
         return False
     return bool(computed_names(model)) or any(_has_foreign_constraint(field.annotation) for field in fields_of(model))
@@ -348,12 +378,13 @@ def _has_foreign_constraint(annotation: Any) -> bool:
 
 
 def convert(annotation: Any, document: object) -> Any:
-    """Return a document as a value of this type. Raises the errors of the libraries, and those of the program's checks."""
+    """Convert a document to the type `annotation`. Exceptions from msgspec, pydantic and application validators propagate."""
     if is_pydantic(annotation):
         return _validated(annotation, document)
     value = msgspec.convert(_with_instances(document), annotation, strict=False, str_keys=True, dec_hook=_construct)
     if _has_foreign_constraint(annotation):
-        with suppress(sys.modules["pydantic"].PydanticUserError):  # The field also has a type that only msgspec knows.
+        # Skip the constraint check if pydantic does not support a type in the annotation.
+        with suppress(sys.modules["pydantic"].PydanticUserError):
             sys.modules["pydantic"].TypeAdapter(annotation).validate_python(value, strict=False)
     return value
 
@@ -379,8 +410,8 @@ def check_supported(model: Any) -> None:
 
 
 def _construct(kind: Any, given: Any) -> object:
-    """Create what msgspec does not know, such as a Path or an IPv4Address."""
-    if is_class(kind, object) and isinstance(given, kind):  # From a default.
+    """Create a value of a type that msgspec does not support, such as `Path` or `IPv4Address`. This is the `dec_hook`."""
+    if is_class(kind, object) and isinstance(given, kind):  # A value from a default already has the right type.
         return given
     if (get_origin(kind) or kind) is re.Pattern:
         try:
@@ -392,10 +423,14 @@ def _construct(kind: Any, given: Any) -> object:
 
 @lru_cache(_MODELS_COUNT)
 def as_pydantic(model: Any) -> Any:
-    """Return what `convert` takes for a model within a pydantic model, where pydantic converts dataclasses, too; or None."""
+    """Return a class that makes `convert` validate `model` with pydantic, or None if that is not possible.
+
+    This is for a dataclass that is nested in a pydantic model. pydantic validates it there, but `convert` would use msgspec for
+    the dataclass alone.
+    """
     if is_pydantic(model):
         return model
-    with suppress(Exception):  # It may need the configuration of the model around it.
+    with suppress(Exception):  # `TypeAdapter` fails if the class needs the configuration of its enclosing model.
         return type(
             class_of(model).__name__, (), {"__pydantic_validator__": sys.modules["pydantic"].TypeAdapter(model).validator}
         )
@@ -403,15 +438,16 @@ def as_pydantic(model: Any) -> Any:
 
 
 def _validated(model: Any, document: object) -> Any:
-    """Convert with pydantic. Values are text, so even a strict model has to convert them."""
-    document = copied(document)  # Validators change their argument, and a document may be converted again.
+    """Validate with pydantic. Strict mode is turned off even for a strict model, because the stored values are strings."""
+    document = copied(document)  # Validators may mutate their input, and the document may be converted again.
     if is_settings(model) and not model.__pydantic_custom_init__ and isinstance(document, dict):
-        return model(**document)  # In pydantic-settings 2.6.0, validation alone asks no source.
+        # Call the constructor: in pydantic-settings 2.6.0, `validate_python` does not read the sources, such as the environment.
+        return model(**document)
     return model.__pydantic_validator__.validate_python(document, strict=False)
 
 
 def copied(document: Any) -> Any:
-    """Return a copy of all tables and lists of a document."""
+    """Copy the dicts and lists of a document recursively. The other values are shared."""
     if type(document) is dict:
         return {name: copied(item) if type(item) in (dict, list) else item for name, item in document.items()}
     return [copied(item) for item in document] if type(document) is list else document
@@ -426,11 +462,14 @@ def is_same(one: object, other: object) -> bool:
 
 
 def arguments_of(instance: Any, model: Any) -> dict[str, object]:
-    """Return the fields that were passed to create an instance, by their usual name: only `port` for `Db(port=6432)`.
+    """Reconstruct the constructor arguments of an instance: `{"port": 6432}` for `Db(port=6432)`.
 
-    The others come from defaults, validators or the environment, and may depend on the fields that keys replace. An instance
-    does not remember its arguments, so these are the fewest that give the same instance again. The value is MISSING for one that
-    was changed by a validator, and so cannot be passed again. `model` is the class of the instance, or a base of it.
+    The other fields are left out. They come from defaults, validators or the environment, and may depend on fields that keys
+    override, so they must be computed again.
+
+    An instance does not store its arguments, so this searches for the fewest arguments that produce the same instance. The result
+    uses the usual name of each field (`Field.key`). A value is MISSING if a validator has changed it, so that it cannot be passed
+    again. `model` is the class of the instance, or a base class.
     """
     passed = getattr(instance, "model_fields_set", None) if type(instance) is model else None
     fields = [field for field in fields_of(model) if passed is None or field.attribute in passed]

@@ -1,4 +1,4 @@
-"""Keys for which hraft knows no field. The model gets them all the same, because a validator or an alias may read them."""
+"""Keys that match no declared field. They are still passed to the model, because a validator or an alias may read them."""
 
 from __future__ import annotations
 
@@ -15,20 +15,27 @@ _SCALAR = re.compile(r"true|false|null|-?[0-9][-+.0-9e]{0,30}")
 
 
 class Offer(NamedTuple):
-    """A part of a document that no annotation describes."""
+    """An entry of a settings document that no annotation describes, made from one key or from a folder of keys.
 
-    #: The part is `table[name]`, and `table` is the document of `model`.
+    The entry is passed to the model in case a validator or an alias reads it. `put` and `withdraw` add and remove the entry, so
+    that trial conversions can show whether the model reads it, ignores it or rejects it.
+    """
+
+    #: The model class that receives the entry.
     model: Any
+    #: The dict that is passed to `model`. The entry is `table[name]`.
     table: dict[str, object]
     name: str
-    #: The key that the part would have, and the keys that it is made of, without that beginning. There are none within JSON.
+    #: The key that corresponds to the entry, such as `db`.
     key: str
+    #: The values that the entry is made of, by the rest of their key after `key`: "" for `db`, and "/port" for `db/port`. Empty
+    #: if the entry is inside the JSON value of a key.
     values: Mapping[str, bytes]
-    #: Whether `name` is a field, whose annotation allows no table.
+    #: True if `name` is a declared field that has keys below it, although its annotation allows no nested dict.
     is_field: bool = False
-    #: For a part of another offer, the names that lead to `table`.
+    #: If this entry is nested in another `Offer` (see `leaves`), the names that lead to `table`.
     within: tuple[str, ...] = ()
-    #: What the JSON of an outer key has for `name`. The keys override single values of it.
+    #: The value for `name` in the JSON of a parent key, or MISSING. The keys in `values` override single items of it.
     in_json: object = MISSING
 
     @property
@@ -40,17 +47,17 @@ class Offer(NamedTuple):
         return guessed(self.values.get("", b""), is_typed=True) is None
 
     def typed_keys(self) -> list[str]:
-        """Return the keys whose values are in the document as something other than text."""
+        """Return the keys whose values appear in the document as a type other than `str`."""
         found = {rest: value_at(self.table, (self.name, *rest.split("/")[1:])) for rest in self.values}
         return [self.key + rest for rest, value in found.items() if not isinstance(value, str)]
 
     def renamed(self, suffix: str) -> Offer:
-        """Return the same values with a suffix for each name that is no field."""
+        """Return a copy in which `suffix` is appended to each name that is not a declared field. The values are the same."""
         values = {"".join(f"/{name}{suffix}" for name in rest.split("/")[1:]): value for rest, value in self.values.items()}
         return self._replace(name=self.name if self.is_field else self.name + suffix, values=values)
 
     def leaves(self) -> list[Offer]:
-        """Return an offer for each key in the table of this one."""
+        """Return a separate `Offer` for each key that is nested below this entry."""
         found = []
         for rest, value in self.values.items():
             *within, name = self.name, *rest.split("/")[1:]
@@ -59,7 +66,7 @@ class Offer(NamedTuple):
         return found
 
     def put(self, is_typed: bool = True) -> None:
-        """Add the part to the document. Without `is_typed`, numbers, truth values and null stay text."""
+        """Add the entry to the document. If `is_typed` is false, numbers, booleans and null are left as strings."""
         if len(self.values) == 1 and "" in self.values:
             self.table[self.name] = guessed(self.values[""], is_typed)
             return
@@ -69,18 +76,18 @@ class Offer(NamedTuple):
             table, (*path, last) = self.table, (self.name, *rest.split("/")[1:])
             for name in path:
                 if not isinstance(inner := table.setdefault(name, {}), dict):
-                    break  # A document cannot have both a value and a table.
+                    break  # Skip this key: a parent key has a plain value, so nothing can be nested in it.
                 table = inner
             else:
                 table[last] = guessed(self.values[rest], is_typed)
 
     def withdraw(self) -> object:
-        """Remove the part from the document, and return it."""
+        """Remove the entry from the document, and return its value, or MISSING if it was not there."""
         return self.table.pop(self.name, MISSING)
 
 
 def by_name(offers: Iterable[Offer]) -> list[list[Offer]]:
-    """Group the offers that have the same name in the instances of one model, so that one trial covers all of them."""
+    """Group undeclared entries by their model class and name, so that one trial conversion can test a whole group."""
     groups: dict[object, list[Offer]] = {}
     for offer in offers:
         groups.setdefault((id(offer.model), offer.within, offer.name), []).append(offer)
@@ -88,7 +95,11 @@ def by_name(offers: Iterable[Offer]) -> list[list[Offer]]:
 
 
 def guessed(value: bytes, is_typed: bool) -> object:
-    """Return what a file most likely had, if `hraft import` has written this value."""
+    """Guess the original value in the file from which `hraft import` has stored these bytes.
+
+    JSON lists and objects are decoded. Numbers, booleans and null are decoded only if `is_typed` is true. Any other value is
+    returned as a string, or as bytes if it is not UTF-8.
+    """
     try:
         text = value.decode()
     except UnicodeDecodeError:
@@ -98,6 +109,7 @@ def guessed(value: bytes, is_typed: bool) -> object:
     if is_structure or (is_typed and _SCALAR.fullmatch(plain)):
         with suppress(ValueError, RecursionError):
             found = json.loads(plain)
-            if is_structure or json.dumps(found) == plain:  # 1.10 can be a version.
+            # Decode a scalar only if it is written back unchanged: "1.10" may be a version, and must not become 1.1.
+            if is_structure or json.dumps(found) == plain:
                 return found
     return text

@@ -1,4 +1,4 @@
-"""Finds and replaces a value in a document or an instance, by the names that lead to it."""
+"""Finds and replaces values in a nested dict or a model instance by their path, such as `("db", "port")`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ Path = tuple[str, ...]
 
 
 def folders_of(key: str) -> list[str]:
-    """Return the folders that contain a key, each with its last slash, from the innermost one to the empty one."""
+    """Return the folders that contain a key, innermost first: `["a/b/", "a/", ""]` for the key `a/b/c`."""
     folders = []
     end = len(key)
     while (end := key.rfind("/", 0, end)) >= 0:
@@ -22,31 +22,35 @@ def folders_of(key: str) -> list[str]:
 
 
 def folder_of(path: Path) -> str:
-    """Return the folder of the keys below a path, with its last slash."""
+    """Return the folder that contains the keys below a path: `"a/b/"` for `("a", "b")`."""
     return "".join(f"{name}/" for name in path)
 
 
 def path_of(folder: str) -> Path:
-    """Return the names that lead to a folder. This is the inverse of `folder_of` for names without a slash."""
+    """Return the path of a folder: `("a", "b")` for `"a/b/"`. This inverts `folder_of` if no name contains a slash."""
     return tuple(folder.split("/")[:-1])
 
 
 def value_at(document: object, path: Path) -> object:
-    """Return a part of a document, or MISSING."""
+    """Return the value at `path` in a nested mapping, or MISSING if there is none."""
     for name in path:
         document = document.get(name, MISSING) if isinstance(document, Mapping) else MISSING
     return document
 
 
 def field_at(instance: object, path: Path) -> object:
-    """Return a part of an instance. Where the names lead no further, return all that is there."""
+    """Return the value at `path` in a model instance.
+
+    If the path leads into a value that is neither a model nor a mapping with the next name, return that whole value. If it names
+    an attribute that a model lacks, return MISSING.
+    """
     for name in path:
         if getattr(instance, "__pydantic_root_model__", False):
             instance = vars(instance).get("root")
         kind: Any = type(instance)
         if is_model(kind):
             attributes = {each: field.attribute for field in fields_of(kind) for each in field.names}
-            if name not in attributes and is_settings(kind):  # It takes its names in any case.
+            if name not in attributes and is_settings(kind):  # A `BaseSettings` matches names case-insensitively.
                 name, attributes = name.lower(), {each.lower(): attribute for each, attribute in attributes.items()}
             instance = getattr(instance, attributes.get(name, name), MISSING)
         elif isinstance(instance, Mapping) and name in instance:
@@ -57,13 +61,14 @@ def field_at(instance: object, path: Path) -> object:
 
 
 def differing_paths(one: object, other: object, is_thorough: bool = False, path: Path = ()) -> set[Path]:
-    """Return the places where two instances differ. Extra values do not count.
+    """Return the paths at which two model instances differ. Extra values (pydantic's `extra="allow"`) are not compared.
 
-    With `is_thorough`, it also counts in equal instances which fields were given, and that takes much longer.
+    With `is_thorough`, also descend into instances that compare equal, and compare which of their fields were set explicitly.
+    That takes much longer.
     """
     parts = _parts(one)
     if parts is None or not is_thorough:
-        with suppress(Exception):  # The comparison of a program's class may fail.
+        with suppress(Exception):  # The `__eq__` of an application class may raise.
             if is_same(one, other) and getattr(one, "model_fields_set", None) == getattr(other, "model_fields_set", None):
                 return set()
     other_parts = _parts(other)
@@ -87,7 +92,7 @@ def _parts(value: Any) -> Mapping[Any, object] | None:
 
 
 def replaced(document: object, path: Path, value: object) -> object:
-    """Return a copy of a document with another value. MISSING removes it."""
+    """Return a copy of a document with `value` at `path`. If `value` is MISSING, the copy has no entry at `path`."""
     if not path:
         return value
     result = copy(document) if isinstance(document, dict) else {}

@@ -1,4 +1,4 @@
-"""`SettingsReader`: reads keys as an instance of a model for a mirror, and checks them for `hraft import --model`."""
+"""`SettingsReader` converts keys into a model instance for a mirror, and validates them for `hraft import --model`."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ from hraft.client.mirrors.settings.sources import ignores_arguments
 
 Model = TypeVar("Model")
 
-#: How similar the name of a variable must be to the name of a field to count as a typing error, from 0 to 1.
+#: The minimum similarity (0 to 1) at which a variable name counts as a misspelling of a field name.
 _MISTAKE_RATIO = 0.8
 USE_INIT_SETTINGS = "let its settings_customise_sources return init_settings, too"
 _IS_NULL = "its field does not allow None; write a string, or leave the key out"
@@ -44,27 +44,29 @@ _MAY_BE_CHECKPOINT = "reads {} as an entry of its mapping; if a job has written 
 
 
 class Findings(NamedTuple):
-    """What is wrong with some keys. Keys have their prefix."""
+    """The problems that `SettingsReader.check` has found. Key names include the prefix."""
 
-    #: One for each wrong or missing key, or for the keys that a check of the whole model refuses.
+    #: One error for each invalid or missing key. If a validator of a whole model fails, one error covers the keys involved.
     errors: list[InvalidSettings]
-    #: The keys that the model ignores, each with the nearest one that it would read, or None.
+    #: Maps each key that the model ignores to the most similar key that it would read, or to None.
     unknown: dict[str, str | None]
-    #: The keys whose text cannot tell its type, each with a sentence that says how it is read.
+    #: Maps each key whose type is ambiguous to a sentence that explains how the key is read.
     doubts: dict[str, str]
-    #: The folders, with their slash, that were read as a mapping and not as a model.
+    #: The folders that were read as a mapping and not as a model. Each has its trailing slash.
     mappings: set[str]
-    #: The keys that have no effect because of another key, each with that other key.
+    #: Maps each key that has no effect to the key that takes precedence over it.
     hidden: dict[str, str]
-    #: How the keys were read. Its names are without the prefix.
+    #: The conversion that produced these findings. Its key names do not include the prefix.
     conversion: Conversion
 
 
 class SettingsReader(Generic[Model]):
-    """Reads the keys with a prefix as `model`. Raises TypeError unless that is a dataclass, a Struct or a pydantic model.
+    """Converts the keys below `prefix` into an instance of `model`.
 
-    The arguments of its methods have the names of keys without the prefix. `leases` has the lease of each key that has one. The
-    results depend only on the keys, and not on their order.
+    The constructor raises TypeError unless `model` is a dataclass, a `msgspec.Struct` or a pydantic model.
+
+    The methods take key names without the prefix. Their `leases` argument maps each leased key to its lease id. The results
+    depend only on the keys, and not on their order.
     """
 
     def __init__(self, model: type[Model], prefix: str) -> None:
@@ -74,12 +76,15 @@ class SettingsReader(Generic[Model]):
         self._knowledge = Knowledge()
         self._ignored_keys = IgnoredKeys(prefix)
         self._tried_models: set[Any] = set()
-        #: Sentences for the log about keys that were ignored for the first time. The caller removes them.
+        #: Warnings about newly ignored keys. `read` appends them, and its caller logs and removes them.
         self.warnings: list[str] = []
 
     def read(self, values: Values, changed: Collection[str], leases: Mapping[str, int] = {}) -> Model | InvalidSettings:
-        """Return the instance, or why there is none. `changed` are the names that are suspect if the reason names no field."""
-        with delaying_forks():  # The checks of a model may import modules.
+        """Return the model instance for these keys. If they are invalid, return (not raise) an `InvalidSettings` error.
+
+        `changed` are the names of the keys that have changed. The error names these keys if it is not about a specific field.
+        """
+        with delaying_forks():  # Validators may import modules, and the process must not fork during an import.
             conversion, settings = self._convert(values, leases)
             self._warn(conversion, settings)
             if not conversion.wrong:
@@ -88,7 +93,10 @@ class SettingsReader(Generic[Model]):
             return self._error(conversion, conversion.wrong[0], KeyIndex(settings), suspects)
 
     def _convert(self, values: Values, leases: Mapping[str, int] = {}) -> tuple[Conversion, Values]:
-        """Give the model all keys in byte order, except for those of locks, elections and jobs. Also return the given keys."""
+        """Convert all keys, sorted in byte order, except for the keys of locks, elections and jobs.
+
+        Return the conversion, and the keys and values that were passed to it.
+        """
         omitted, checkpoints = coordination_keys(self.model, self._knowledge, self._prefix, values, leases)
         settings = {name: values[name] for name in _in_byte_order(values) if name not in omitted}
         conversion = Conversion(self.model, self._knowledge, settings)
@@ -98,7 +106,11 @@ class SettingsReader(Generic[Model]):
     def check(
         self, values: Values, strings: Collection[str] = (), non_strings: Collection[str] = (), leases: Mapping[str, int] = {}
     ) -> Findings:
-        """Return all that is wrong with these keys. `strings` and `non_strings` say what they were in a file that has types."""
+        """Validate these keys, and return all problems.
+
+        If the keys come from a file format with types, such as TOML, `strings` names the keys that were strings in the file, and
+        `non_strings` names the keys that had another type.
+        """
         conversion, settings = self._convert(values, leases)
         document, wrong = conversion.document, list(conversion.wrong)
         read, unread = read_offers(conversion, [*document.offers.values(), *document.offers_in_json], is_thorough=True)
@@ -137,9 +149,10 @@ class SettingsReader(Generic[Model]):
         )
 
     def differences(self, values: Values, expected: Mapping[Path, object]) -> list[Path]:
-        """Return the places where the model would have another value, or none, if it got `expected` instead of the keys.
+        """Return the paths at which the instance would change, or be invalid, if the model got `expected` instead of the keys.
 
-        The result includes the fields beside them that the keys leave as a default instance has them.
+        `expected` maps paths in the document to values. The siblings of those paths are compared as well, if no key sets them and
+        their value comes from a default instance.
         """
         conversion, _ = self._convert(values)
         document, instance = conversion.document, conversion.instance
@@ -161,11 +174,11 @@ class SettingsReader(Generic[Model]):
         return [] if not suspects or is_equal(suspects) else [path for path in suspects if not is_equal([path])]
 
     def nearest_field(self, name: str) -> str | None:
-        """Return the field of the model of which a name looks like a misspelling."""
+        """Return the key of the field that `name` is probably a misspelling of, or None."""
         return most_similar(name, self.model, _MISTAKE_RATIO)
 
     def key_for_variable(self, variable: str) -> str:
-        """Return the name of the key for a variable that no source of the model reads: db/host for DB__HOST."""
+        """Return the key name for an environment variable that no source of the model reads: `db/host` for `DB__HOST`."""
         start = str(pydantic_config(self.model).get("env_prefix") or "")
         parts = (variable[len(start) :] if variable.lower().startswith(start.lower()) else variable).split("__")
         names, containers = [], self._knowledge.spelling(self.model).containers
@@ -193,7 +206,7 @@ class SettingsReader(Generic[Model]):
         return InvalidSettings(tuple(self._prefix + name for name in suspects), reason)
 
     def _warn(self, conversion: Conversion, values: Values) -> None:
-        """Add the warnings that are new."""
+        """Append to `warnings` the warnings that have not been reported yet."""
         for model in set(conversion.document.models.values()) - self._tried_models:
             self._tried_models.add(model)
             if ignores_arguments(model):
@@ -208,7 +221,11 @@ def _in_byte_order(names: Collection[str]) -> list[str]:
 
 
 def _suspects(mismatch: Mismatch, index: KeyIndex, changed: Collection[str] | None = None) -> list[str]:
-    """Return the names of the keys that a mismatch is about. Of a folder, these are the `changed` ones, or else all."""
+    """Return the names of the keys that a validation error is about.
+
+    If the error is about a whole folder, return the keys in that folder that are in `changed`, or all its keys if `changed` is
+    None.
+    """
     path = mismatch.path
     for length in range(len(path), 0, -1):
         if (name := "/".join(path[:length])) in index.values:

@@ -1,4 +1,4 @@
-"""Finds every place where a document does not fit its model, and says why, without showing a value."""
+"""Collects all validation errors of a settings document, and describes them without revealing values, which may be secret."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from hraft.durations import DURATION_EXAMPLES
 
 IS_MISSING = "it is missing, and has no default"
 _DURATION = f"expected a duration, such as {DURATION_EXAMPLES}"
-#: What msgspec says about a type, in the words of a person who types values.
+#: Maps the expected type in a msgspec error to a message for the person who enters the value.
 _EXPECTED = {
     "bool": "expected on or off (or true, false, yes, no, 1, 0)",
     "int": "expected a whole number",
@@ -36,33 +36,41 @@ _EXPECTED = {
     "object": 'expected an object in JSON, such as {"a": 1}',
     "duration": _DURATION,
 }
-#: The errors of pydantic itself whose message can contain the value.
+#: The built-in pydantic error types whose message can contain the input value.
 _WITH_VALUE = ("value_error", "assertion_error", "union_tag_invalid", "get_attribute_error", "iteration_error", "mapping_type")
 _EXTRA = ("extra_forbidden", "unexpected_keyword_argument")
-#: Shorter values of other keys are no secrets, and a message may contain them by chance.
+#: The minimum length at which the value of an unrelated key is removed from an error message. Shorter values are not considered
+#: secret, and may occur in a message by chance.
 _SECRET_CHARACTERS_COUNT = 4
 
 
 class Mismatch(NamedTuple):
-    """`path` leads to the wrong part of the document. `may_show_values`: the reason is from the program, or quotes a value."""
+    """One validation error. `path` leads to the invalid part of the document."""
 
     path: tuple[str, ...]
     reason: str
+    #: True if `reason` may contain a secret, because it comes from application code or quotes a value.
     may_show_values: bool = False
-    #: The library says that the model has no such name.
+    #: True if the library has rejected the name because the model has no such field.
     is_extra: bool = False
 
 
 def attempt(model: Any, document: object, path: tuple[str, ...] = ()) -> tuple[Any, list[Mismatch]]:
-    """Return the instance for a document, or None with all that is wrong. `path` leads to the document."""
+    """Validate a document. Return `(instance, [])` on success, and `(None, errors)` on failure.
+
+    `path` is the position of `document` in the whole settings document. It is prepended to the path of each error.
+    """
     try:
         return convert(model, document), []
-    except Exception as error:  # The checks of a model may raise anything.
+    except Exception as error:  # A validator of the application may raise any exception.
         return None, mismatches(model, document, error, path)
 
 
 def mismatches(annotation: Any, document: object, error: Exception, path: tuple[str, ...] = ()) -> list[Mismatch]:
-    """Return all that is wrong with a document whose conversion has raised this error. msgspec stops at the first place."""
+    """Return all validation errors of a document whose conversion has raised `error`.
+
+    msgspec stops at the first error, so each field is converted again on its own to find the other errors.
+    """
     found = []
     for name, inner_annotation, item in _parts(annotation, document):
         if item is MISSING:
@@ -81,7 +89,7 @@ def mismatches(annotation: Any, document: object, error: Exception, path: tuple[
 
 
 def _parts(annotation: Any, document: object) -> Iterator[tuple[str, Any, object]]:
-    """Return the fields or entries that msgspec converts, each with its name and its annotation."""
+    """Yield `(name, annotation, value)` for each field or mapping entry that msgspec converts. Yield nothing for pydantic."""
     containers = [kind for kind in alternatives(annotation) if is_container(kind)]
     if not isinstance(document, dict) or is_pydantic(annotation) or any(map(is_pydantic, containers)):
         return
@@ -96,12 +104,12 @@ def _parts(annotation: Any, document: object) -> Iterator[tuple[str, Any, object
 def _of_pydantic(error: Mapping[str, Any], document: object, path: tuple[str, ...]) -> Mismatch:
     is_missing = error["type"] == "missing"
     for number, part in enumerate(error["loc"], 1):
-        if number == 1 and isinstance(document, dict) and part not in document:  # A `BaseSettings` takes a name in any case.
+        if number == 1 and isinstance(document, dict) and part not in document:  # A `BaseSettings` ignores the case of names.
             part = next((name for name in document if not is_missing and name.lower() == str(part).lower()), part)
-        # The other parts are the tags and the alternatives of unions.
+        # Keep only the parts of `loc` that are names in the document. pydantic also puts union tags and member names there.
         if isinstance(document, dict) and (part in document or (is_missing and number == len(error["loc"]))):
             path, document = (*path, str(part)), document.get(part)
-        elif number == 1 and isinstance(document, dict) and not path:  # From the environment.
+        elif number == 1 and isinstance(document, dict) and not path:  # The value is from the environment.
             path, document = (str(part),), None
     if is_missing or error["type"] == "time_delta_parsing":
         return Mismatch(path, IS_MISSING if is_missing else _DURATION)
@@ -115,7 +123,7 @@ def _of_msgspec(error: msgspec.ValidationError, path: tuple[str, ...]) -> Mismat
     reason, _, place = str(error).partition(" - at `")
     if error.__cause__ is not None:
         return Mismatch(path, reason, True)
-    if place.startswith("$."):  # The tag of a union.
+    if place.startswith("$."):  # The error is about a named field, such as the tag of a union.
         path = (*path, re.split(r"[.\[`]", place[2:])[0])
     within = "in the list: " if re.match(r"\$\[\d", place) else ""
     if missing := re.fullmatch(r"Object missing required field `(.*)`", reason):
@@ -134,7 +142,7 @@ def _of_program(error: Exception, path: tuple[str, ...]) -> Mismatch:
 
 
 class KeyIndex:
-    """The keys of one reading, arranged so that the work for an error does not grow with their number."""
+    """An index of keys and values for error messages, so that the cost per error does not grow with the number of keys."""
 
     def __init__(self, values: Mapping[str, bytes]) -> None:
         self.values = values
@@ -145,7 +153,7 @@ class KeyIndex:
 
     @cached_property
     def _secrets(self) -> dict[int, dict[str, str]]:
-        """Return the texts that may be secrets, by their length and their form in lower case."""
+        """The strings that may be secrets, as `{length: {lowercase string: original string}}`."""
         secrets: dict[int, dict[str, str]] = {}
         for value in self.values.values():
             for text in _texts(value):
@@ -154,14 +162,15 @@ class KeyIndex:
         return secrets
 
     def below(self, folder: str) -> list[str]:
-        """Return the names in a folder, which is empty or ends with a slash."""
-        end = bisect_left(self._names, f"{folder[:-1]}0") if folder else None  # 0 follows the slash.
+        """Return the key names below `folder`, which is either "" (all keys) or ends with a slash."""
+        end = bisect_left(self._names, f"{folder[:-1]}0") if folder else None  # "0" is the character after "/".
         return self._names[bisect_left(self._names, folder) : end]
 
     def without_values(self, reason: str, suspects: Collection[str]) -> str:
-        """Remove what may be a secret from a message: the values of the keys, and all quotations.
+        """Return the error message `reason` with possible secrets replaced by "...": key values, and all quoted strings.
 
-        A quotation can be a secret that no key has in this form, such as one from the environment.
+        The values of the keys in `suspects` are removed even if they are short. Quoted strings are removed because they can be
+        secrets that no key stores in this form, such as a value from the environment.
         """
         lower = reason.lower()
         texts = {text for name in suspects for text in _texts(self.values.get(name, b"")) if text and text.lower() in lower}
@@ -170,13 +179,13 @@ class KeyIndex:
             parts = secrets if len(secrets) < len(starts) else (lower[start : start + length] for start in starts)
             texts.update(secrets[part] for part in parts if part in secrets and part in lower)
         for text in sorted(texts, key=len, reverse=True):
-            # The 19 in 0.19 is a part of another number.
+            # Replace only whole words and numbers: the value 19 must not match inside 0.19.
             reason = re.sub(rf"(?<!\w)(?<!\d\.){re.escape(text)}(?!\w|\.\d)", "...", reason, flags=re.IGNORECASE)
         return " ".join(re.sub(r"""(?<!\w)b?(['"]).*?\1(?!\w)""", "...", reason, flags=re.DOTALL).split())
 
 
 def _texts(value: bytes) -> Iterator[str]:
-    """Return a value, and the texts and numbers in it if it is JSON."""
+    """Yield a value as a string. If the value is JSON, also yield each string and number in it."""
     yield value.decode("utf-8", "replace").strip()
     with suppress(msgspec.MsgspecError, ValueError, RecursionError):
         parts = [msgspec.json.decode(value)]

@@ -1,4 +1,7 @@
-"""Asks a `BaseSettings` of pydantic for its sources and for what they say. None of the library's rules is repeated here."""
+"""Finds the sources of a pydantic `BaseSettings` (environment, .env file and so on), and the values that they provide.
+
+The functions run the code of pydantic-settings, and do not reimplement any of its rules.
+"""
 
 from __future__ import annotations
 
@@ -15,23 +18,26 @@ from typing import Any
 
 from hraft.client.mirrors.settings.models import fields_of, is_settings
 
-#: A name and a value that no program uses.
+#: A marker that no application uses. It is passed in as a name and as a value, to see which source returns it.
 _PROBE = "hraft_probe_of_sources"
 
 
 class _Collected(Exception):
-    """Ends the constructor of a model before it validates."""
+    """Raised to abort a model's constructor just before validation. Its argument has the values collected from the sources."""
 
 
 class Role(Enum):
-    """Where a source gets its values. Its class does not show that: JSON files are an `InitSettingsSource`, for example."""
+    """Where a settings source gets its values.
+
+    The class of a source does not show this. For example, the source for JSON files is a subclass of `InitSettingsSource`.
+    """
 
     ARGUMENTS = auto()
     ENVIRONMENT = auto()
     ENV_FILE = auto()
     #: A directory or a service with secrets, or the command line.
     DEPLOYMENT = auto()
-    #: Other files, and what a program has invented.
+    #: Other files, and custom sources of the application.
     OTHER = auto()
 
 
@@ -49,20 +55,25 @@ def library_version() -> tuple[int, ...]:
 
 
 def collected(model: Any, arguments: Mapping[str, object]) -> dict[str, Any]:
-    """Return what `model(**arguments)` collects from all its sources. That is nothing for other models, or if a source fails."""
+    """Return the values that `model(**arguments)` collects from all its sources, before validation.
+
+    The result is empty if `model` is not a `BaseSettings`, or if a source fails.
+    """
     return _try_collecting(model, arguments) or {}
 
 
 def _try_collecting(model: Any, arguments: Mapping[str, object]) -> dict[str, Any] | None:
-    """Return None if the constructor does not get as far as validating."""
+    """Run the constructor up to validation, and return the collected values; None if it does not reach validation."""
 
     def validate(data: Mapping[str, Any], **_: object) -> None:
         raise _Collected(dict(data))
 
     if is_settings(model):
         instance = object.__new__(model)
-        vars(instance)["__pydantic_validator__"] = SimpleNamespace(validate_python=validate)  # Other threads use the class.
-        # A remote source may fail once. One that goes on failing does so for the real instance, too, which reports it.
+        # Replace the validator on this instance only, because other threads use the class.
+        vars(instance)["__pydantic_validator__"] = SimpleNamespace(validate_python=validate)
+        # Try twice, because a remote source may fail once. A persistent error can be ignored here: it occurs again, and is
+        # reported, when the real instance is created.
         for _ in range(2):
             try:
                 instance.__init__(**arguments)
@@ -78,7 +89,8 @@ def ignores_arguments(model: Any) -> bool:
     """Return whether a `BaseSettings` drops what is passed to its constructor. False for other models, and if that is unknown."""
     if not is_settings(model):
         return False
-    # No source overrides a name that is not a field. The fields are for a program that lets only those through.
+    # First pass the marker under a name that is not a field, so that no other source can override it. Then pass it under the
+    # field names, in case the application filters out all other arguments.
     for names in ([_PROBE], [name for field in fields_of(model) for name in field.names]):
         document = _try_collecting(model, dict.fromkeys(names, _PROBE))
         if document is None or _PROBE in repr(document):
@@ -88,15 +100,17 @@ def ignores_arguments(model: Any) -> bool:
 
 @contextmanager
 def only_sources(models: Iterable[Any], is_kept: Callable[[Role, Any], bool]) -> Iterator[None]:
-    """Let the models use only some of their sources in this thread.
+    """Restrict the models to the sources for which `is_kept(role, source)` is true, in this thread and `with` block.
 
-    This changes their classes and the environment, so it is not for mirrors.
+    This temporarily patches the model classes and `os.environ`, so mirrors, which run inside applications, must not use it.
     """
     thread = get_ident()
 
     def filtered(original: Callable[..., tuple[Any, ...]]) -> Any:
         def customise(model: Any, *arguments: Any, **given: Any) -> tuple[Any, ...]:
-            if get_ident() != thread or arguments:  # The library passes names, so the caller is a derived model.
+            # Do not filter in other threads, or if there are positional arguments. pydantic-settings passes the sources by
+            # keyword, so a positional call comes from a subclass of the model.
+            if get_ident() != thread or arguments:
                 return original(model, *arguments, **given)
             return tuple(source for role, source in _with_roles(model, partial(original, model), given) if is_kept(role, source))
 
@@ -114,12 +128,16 @@ def only_sources(models: Iterable[Any], is_kept: Callable[[Role, Any], bool]) ->
 
 
 def _with_roles(model: Any, customise: Callable[..., tuple[Any, ...]], given: Mapping[str, Any]) -> list[tuple[Role, Any]]:
-    """Return the sources of a model with their roles. `given` are the four sources that the library offers."""
+    """Return `(role, source)` for each source of a model.
+
+    `customise` is the model's `settings_customise_sources`, and `given` has the four standard sources that are passed to it.
+    """
     sources = customise(**given)
     known = {id(given[name]): role for name, role in _GIVEN_ROLES.items()}
     twins = sources
     if any(id(source) not in known for source in sources):
-        # The sources are made once more, with a probe among the arguments and in the environment.
+        # To classify the custom sources, create all sources a second time, with the marker `_PROBE` in the constructor arguments
+        # and in the environment. `_tried_role` then checks which of the copies (`twins`) have picked up the marker.
         variable = (model.model_config.get("env_prefix") or "") + _PROBE
         arguments = {**dict.fromkeys(model.model_fields, _PROBE), **given["init_settings"].init_kwargs, _PROBE: _PROBE}
         os.environ[variable] = _PROBE
@@ -133,11 +151,11 @@ def _with_roles(model: Any, customise: Callable[..., tuple[Any, ...]], given: Ma
 
 
 def _tried_role(source: Any) -> Role:
-    """Return the role of a source that was made while the probes were set."""
+    """Classify a source that was created while `_PROBE` was in the constructor arguments and in the environment."""
     if hasattr(source, "env_vars"):
         if hasattr(source, "env_file"):
             return Role.ENV_FILE
-        with suppress(Exception):  # Only names are read, because a service would be asked for each value.
+        with suppress(Exception):  # Read only the names: a remote source would send a request for each value.
             if loads_in_its_own_way(source) or any(_PROBE in name.lower() for name in source.env_vars):
                 return Role.ENVIRONMENT
         return Role.DEPLOYMENT
@@ -163,19 +181,25 @@ def sources_of(model: Any) -> list[tuple[Role, Any]]:
 
 
 def loads_in_its_own_way(source: object) -> bool:
-    """Return whether a program has replaced how a source gets its variables, which `read_variables` passes by."""
+    """Return whether the application has overridden a method that loads a source's variables.
+
+    `read_variables` bypasses such a method.
+    """
     own = [kind for kind in type(source).__mro__ if not kind.__module__.startswith("pydantic_settings")]
     return any("load_env" in name or "read_env" in name for kind in own for name in vars(kind))
 
 
 def parsed_variables(source: Any, variables: Mapping[str, str]) -> Any:
-    """Return variables as a source of the environment or of an .env file keeps them. It may leave out empty ones."""
+    """Normalize variables in the way that an environment or .env source stores them. The source may drop empty variables."""
     module = sys.modules[sys.modules["pydantic_settings"].EnvSettingsSource.__module__]
     return module.parse_env_vars(variables, source.case_sensitive, source.env_ignore_empty, source.env_parse_none_str)
 
 
 def read_variables(source: Any, variables: Mapping[str, str]) -> dict[str, Any]:
-    """Return what such a source would say if it had only these variables. Raises what the source raises."""
+    """Return the values that an environment or .env source would provide if it had only these variables.
+
+    Exceptions from the source propagate.
+    """
     own, source.env_vars = source.env_vars, parsed_variables(source, variables)
     try:
         return dict(source())

@@ -1,6 +1,6 @@
-"""One value as people type it. The annotation says how to read it: `on` is a truth value for one field, and text for another.
+"""Parses the value of one key according to its field's annotation: `on` is True for a `bool`, and a string for a `str`.
 
-What cannot be read stays text, for the library to accept or to explain.
+A value that cannot be parsed stays a string. msgspec or pydantic then either accepts it or reports the error.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ _TRUTH_VALUES = {
     **dict.fromkeys(("true", "on", "yes", "1", "y", "t"), True),
     **dict.fromkeys(("false", "off", "no", "0", "n", "f"), False),
 }
-#: What `hraft import` writes for a value that is not a string.
+#: Matches the text that `hraft import` stores for a value that is not a string in its file.
 _NOT_A_STRING = re.compile(r"true|false|null|-?(inf|nan|Infinity|NaN|[0-9][-+.:0-9eET]*)|[\[{].*[\]}]", re.DOTALL)
 _DATE_OR_INFINITE = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}(T.*)?|[0-9]{2}:[0-9]{2}:[0-9.]+|-?inf|-?nan")
 _DAY_AND_TIME = re.compile(r"(?:([0-9]{4}-[0-9]{2}-[0-9]{2})(?:[T ]|$))?(?:([0-9]{1,2}):([0-9]{2}))?")
 
 
 class Fraction(float):
-    """A number in JSON that has kept its digits for a Decimal."""
+    """A JSON float that keeps its original digits, so that it can be converted to a `Decimal` without rounding."""
 
     digits: str
 
@@ -38,13 +38,14 @@ class Fraction(float):
 
 
 class Spelling:
-    """How the values of one annotation are read."""
+    """Parses key values for one type annotation. `kinds` are the types that the annotation allows."""
 
     def __init__(self, annotation: Any) -> None:
         self.kinds = alternatives(annotation)
         self.is_any = any(kind in (Any, object) for kind in self.kinds)
-        #: The models and mappings among the kinds, and the lists, tuples and sets.
+        #: The allowed types that are models or mappings.
         self.containers = [kind for kind in self.kinds if is_container(kind)]
+        #: The allowed types that are lists, tuples or sets.
         self.lists = [kind for kind in self.kinds if _is_list(kind)]
         self.choices = [choice for kind in self.kinds for choice in choices_of(kind)]
         self._is_bytes = any(is_class(kind, bytes | bytearray) for kind in self.kinds)
@@ -53,8 +54,9 @@ class Spelling:
         self._is_optional = NoneType in self.kinds
         self._scalars = [*self.kinds, *map(type, self.choices)]
         others = [kind for kind in self.kinds if kind is not NoneType and not choices_of(kind)]
-        #: Whether some kinds, such as a Path, take text as it is; and whether some take other values.
+        #: Whether an allowed type, such as `str` or `Path`, accepts a string without parsing.
         self._takes_text = any(not self._is_structured(kind) for kind in others)
+        #: Whether an allowed type accepts something other than a string, such as a number, a date or a list.
         self._takes_others = self.is_any or any(self._is_structured(kind) for kind in self._scalars if kind is not NoneType)
         self.takes_plain_values = any(kind is not NoneType and kind not in self.containers for kind in self.kinds)
         self.is_only_text = self._takes_text and not self._takes_others
@@ -63,12 +65,12 @@ class Spelling:
         return kind in (int, float, bool, Decimal, date, datetime, time, timedelta, *self.containers, *self.lists)
 
     def read(self, value: bytes) -> object:
-        """Return the value of a key. JSON is decoded, with `Fraction` for its floats."""
+        """Parse the stored value of a key. JSON lists and objects are decoded, and the floats in them become `Fraction`."""
         try:
             text = value.decode()
         except UnicodeDecodeError:
             return value
-        if self._is_optional and text == "null":  # As `hraft import` stores it.
+        if self._is_optional and text == "null":  # `hraft import` stores None as "null".
             return None
         if self._is_bytes:
             return value
@@ -84,7 +86,7 @@ class Spelling:
             return text
         if self._is_optional and text.lower() in ("", "null", "none"):
             return None
-        if self._is_pattern and self.is_only_text:  # Spaces and brackets are a part of a regular expression.
+        if self._is_pattern and self.is_only_text:  # Keep spaces and do not parse JSON: this is a regular expression.
             return whole_text.lstrip("\ufeff").rstrip("\r\n")
         for number in (int, float):
             if number in self._scalars:
@@ -96,7 +98,11 @@ class Spelling:
         return text if found is MISSING else found
 
     def respelled(self, text: str) -> object:
-        """Return a text in a spelling that only one of the libraries reads, or neither, as a value that both take."""
+        """Convert a string to a boolean, time, datetime or timedelta, if the annotation expects one of these.
+
+        This covers formats that msgspec, pydantic or both cannot parse, such as "on", "9:30" and "5m". Both libraries accept the
+        converted value. Any other string is returned unchanged.
+        """
         if self._takes_text or text in self.choices:
             return text
         if bool in self.kinds and text.lower() in _TRUTH_VALUES and not text.isdigit():
@@ -117,7 +123,11 @@ class Spelling:
         return Decimal(number.digits) if Decimal in self.kinds and float not in self.kinds else float(number)
 
     def may_be_other(self, text: str, is_in_json: bool = False) -> bool:
-        """Return whether a value that stays text may have had another of the allowed types in its file."""
+        """Return whether a value that is read as a string may have had another allowed type in the imported file.
+
+        An example is "8080" for `int | str`. `is_in_json` is true for a string inside a JSON value. There, only dates, times, inf
+        and nan are ambiguous, because JSON has no types for them.
+        """
         is_text = self._takes_text or text in self.choices
         if not is_text or not self._takes_others:
             return False
@@ -127,12 +137,12 @@ class Spelling:
         return is_truth_value or _NOT_A_STRING.fullmatch(text.strip()) is not None
 
     def may_be_text(self, value: bytes, result: object) -> bool:
-        """Return whether a value that was read as `result` would be valid as the text that it is, too."""
+        """Return whether `value` was parsed into a different `result`, although the field would also accept it as a string."""
         return self._takes_text and not self._is_bytes and (not isinstance(result, str) or result.encode() != value)
 
 
 def decoded(text: str) -> object:
-    """Return a list or an object in JSON, or MISSING."""
+    """Decode `text` if it is a JSON list or object. Otherwise, return MISSING."""
     if text.startswith(("[", "{")):
         with suppress(ValueError, RecursionError):
             return json.loads(text, parse_float=Fraction)
