@@ -171,8 +171,8 @@ class Document:
     `Conversion` may build the document several times, and adjusts it with two arguments.
 
     `second_tries` are the keys to read in an alternative way. On the first try, pydantic validators get durations, times and
-    extra values as strings, and a required nested model without keys is left out. On the second try, those strings are parsed,
-    and the nested model is built from its defaults.
+    extra values as strings, and a required nested model without keys is left out if a validator may fill it from undeclared keys.
+    On the second try, those strings are parsed, and the nested model is built from its defaults.
 
     `verdicts` maps an undeclared key either to AS_TEXT, which passes its value as a string, or to a warning, which leaves the key
     out of the document.
@@ -210,7 +210,8 @@ class Document:
         #: Maps each required nested model that was left out, because it has no keys, to its parent folder. A second try would
         #: build the model from its defaults.
         self.left_missing: dict[str, str] = {}
-        #: The extra values (pydantic's `extra="allow"`) that were passed as strings. A second try would guess their types.
+        #: The extra values (pydantic's `extra="allow"`) that were passed as strings, and that a validator or an alias may read. A
+        #: second try would guess their types.
         self.extras: set[str] = set()
         #: Keys that were read as strings, although they look like another type that their field allows.
         self.kept_as_text: set[str] = set()
