@@ -43,18 +43,24 @@ from hraft.client.drivers.interface import (
 )
 from hraft.client.drivers.tls import TlsFiles
 
-# Before Python 3.12, asyncio.wait_for loses a cancellation that arrives together with the result.
+# This module uses a `timeout` context manager instead of `asyncio.wait_for`. Before Python 3.12, `wait_for` loses a cancellation
+# that arrives together with the result.
 if sys.version_info >= (3, 11):
     timeout: Callable[[float | None], AbstractAsyncContextManager[Any]] = asyncio.timeout
 
     def _corrected_timeout(seconds: float | None) -> AbstractAsyncContextManager[Any]:
-        """Work around cpython#102780: in a task that was cancelled earlier, timeouts raise CancelledError, also aiohttp's."""
+        """Return a timeout context manager that works around cpython#102780.
+
+        With that bug, a timeout raises CancelledError instead of TimeoutError if its task has been cancelled before. aiohttp's
+        own timeouts are affected as well.
+        """
         task = asyncio.current_task()
         return _timeout_after_cancellation(task, seconds) if task and task.cancelling() else asyncio.timeout(seconds)
 
     @asynccontextmanager
     async def _timeout_after_cancellation(task: asyncio.Task[object], seconds: float | None) -> AsyncIterator[Any]:
-        # One that has not reached the task yet is no earlier one. These releases of Python have no public name for that.
+        # Count the cancellations that the task received before this timeout. A cancellation that is requested but not yet
+        # delivered does not count. The affected Python versions expose that state only as the private `_must_cancel`.
         cancellations_count = task.cancelling() - getattr(task, "_must_cancel", False)
         try:
             async with asyncio.timeout(seconds) as timer:
@@ -72,16 +78,18 @@ else:
 
 T = TypeVar("T")
 _Sessions: TypeAlias = "AsyncGenerator[aiohttp.ClientSession, None]"
-#: asyncio reads into a new buffer of 256 KiB. From 128 KiB on, glibc maps and unmaps memory for it, which costs three system
-#: calls and a page fault for each response.
+#: The size of each socket read. By default, asyncio allocates a new buffer of 256 KiB for each read. For 128 KiB or more, glibc
+#: maps and unmaps memory, which costs three system calls and a page fault for each response.
 _READ_BYTES = 64 * 1024
-#: An event loop that is ending cancels all tasks, and must not get a new one.
+#: The delay before restarting a task that was cancelled before it began. An event loop that is shutting down cancels all tasks,
+#: and the delay keeps it from getting a new task.
 _RESTART_SECONDS = 0.1
-#: aiohttp's timeout for a connection includes the look-up and the TLS handshake.
+#: aiohttp's connect timeout includes the DNS lookup and the TLS handshake. So a request whose wait for the handshake can be
+#: extended (see `patience` in `send`) uses `_NO_TIMEOUT`.
 _NO_TIMEOUT, _CONNECT_TIMEOUT = (aiohttp.ClientTimeout(total=None, connect=each) for each in (None, CONNECT_TIMEOUT_SECONDS))
-#: Whether the present request of a task was stopped before it had a connection.
+#: Whether the task's current request was cancelled while it was still connecting, and so was never sent.
 _was_connecting: ContextVar[bool] = ContextVar("hraft was connecting")
-#: The callbacks of programs that are running. They can outlive their client.
+#: The running tasks of application callbacks. The set is global, because these tasks can outlive their client.
 _callbacks: set[asyncio.Task[None]] = set()
 
 
@@ -95,12 +103,15 @@ class AsyncioDriver:
         files.check()
         self._files = files
         self._chance = random.Random()
-        #: The HTTP session of each event loop, as yielded by the generator that closes it.
+        #: For each event loop, its HTTP session and the `_open` generator that yielded it. Closing the generator closes the
+        #: session.
         self._sessions: dict[asyncio.AbstractEventLoop, tuple[aiohttp.ClientSession, _Sessions]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
-        #: The tasks that wait for their delay, and the event loop of each. The next loop takes over those of a closed one.
+        #: The tasks whose start is delayed, each with the event loop that will start it. If that loop is closed first, the next
+        #: loop that uses this driver starts the task.
         self._delayed: dict[BackgroundTask, asyncio.AbstractEventLoop] = {}
-        #: The responses that wait for data. Closing their session would not end that.
+        #: The responses with a `read` in progress. They must be closed explicitly, because closing their session does not
+        #: interrupt the read.
         self._reading: set[_ResponseStream] = set()
 
     seconds = staticmethod(monotonic_seconds)
@@ -130,7 +141,7 @@ class AsyncioDriver:
         self.start_callback(task)
 
     def call_from_finalizer(self, function: Callable[[], object]) -> None:
-        function()  # Latches and responses turn to their event loops by themselves.
+        function()  # Calling it in any thread is safe, because latches and responses hand their work to their own event loops.
 
     def shielded(self, work: Callable[[], object], timeout_seconds: float) -> None:
         work()
@@ -188,7 +199,7 @@ class AsyncioDriver:
             is_stopped = True
             if sys.version_info >= (3, 11):
                 timer.reschedule(0)
-            else:  # async_timeout would cancel the task that changes its deadline.
+            else:  # On Python 3.10, cancel the sender directly. `async_timeout` would cancel whichever task changes its deadline.
                 sender.cancel()
 
         _was_connecting.set(False)
@@ -200,7 +211,8 @@ class AsyncioDriver:
         except asyncio.CancelledError:
             if is_stopped and sys.version_info < (3, 11):
                 raise _stopped(waited_seconds) from None
-            # Closing a session cancels its look-ups. Python 3.10 cannot tell that from a cancellation of the task.
+            # Closing a session cancels its DNS lookups, which raises CancelledError here although the task was not cancelled.
+            # Report that as a lost response. Python 3.10 cannot distinguish the two cases.
             if sys.version_info >= (3, 11) and session.closed and (task := asyncio.current_task()) and not task.cancelling():
                 raise ResponseLost(ENDED) from None
             raise
@@ -216,7 +228,8 @@ class AsyncioDriver:
         except aiohttp.ClientError as error:
             raise ResponseLost(reason_of(error)) from error
         finally:
-            sender = look = None  # type: ignore[assignment]  # It refers to itself.
+            # Break a reference cycle: the closure `look` refers to itself.
+            sender = look = None  # type: ignore[assignment]
             next_look.cancel()
             scope.discard(stop)
         return await self.send(method, url, headers, body, max(0.001, next_look.when() - loop.time()), scope, patience)
@@ -228,7 +241,9 @@ class AsyncioDriver:
 
     async def close(self) -> None:
         loop, tasks = _running_loop(), self._tasks.copy()
-        for task in tasks:  # After its first step: a task that is cancelled before that would not run its `finally`.
+        # Cancel through `call_soon_threadsafe`, so that each task first gets to begin. A task that is cancelled before its first
+        # step would not run its `finally` block.
+        for task in tasks:
             with suppress(RuntimeError):  # The loop is closed.
                 task.get_loop().call_soon_threadsafe(task.cancel)
         try:
@@ -244,7 +259,9 @@ class AsyncioDriver:
     async def _new_session(self, loop: asyncio.AbstractEventLoop) -> aiohttp.ClientSession:
         """Open the HTTP session of the running event loop."""
         for other, (_, opened) in tuple(self._sessions.items()):
-            if other.is_closed():  # Without closing its generators. Now that does not suspend.
+            # This other loop was closed without closing its async generators, so its session is still open. With the loop closed,
+            # `aclose` does not suspend, and a single `send` completes it.
+            if other.is_closed():
                 with suppress(StopIteration, RuntimeError):
                     opened.aclose().send(None)
         for task, other in tuple(self._delayed.items()):
@@ -257,11 +274,13 @@ class AsyncioDriver:
     async def _open(self) -> _Sessions:
         """Yield the HTTP session for the running event loop.
 
-        An event loop closes its asynchronous generators before it ends, as in `asyncio.run`. That closes the connections.
+        This is an async generator because an event loop closes its async generators before it ends, as in `asyncio.run`. So the
+        session and its connections are closed together with the loop.
         """
         loop = asyncio.get_running_loop()
         session = aiohttp.ClientSession(
-            # A cached name may be stale, and clearing the cache breaks the requests that wait for a lookup. They still share it.
+            # DNS results are not cached (`ttl_dns_cache=0`). A cached address may be stale, and clearing the cache breaks the
+            # requests that are waiting for a lookup. Concurrent requests still share one lookup.
             connector=_Connector(limit=0, keepalive_timeout=IDLE_SECONDS, ttl_dns_cache=0),
             cookie_jar=aiohttp.DummyCookieJar(),
             middlewares=(_send_once,),
@@ -278,9 +297,12 @@ class AsyncioDriver:
 
 
 def _start_task(work: BackgroundTask, tasks: set[asyncio.Task[None]], start_again: Callable[[], None]) -> None:
-    """Start a task, and keep it in a set while it runs: an event loop has only weak references to its tasks.
+    """Run `work` in a new task, and keep the task in `tasks` while it runs.
 
-    If the program cancels the task before its first step, `work` cannot notice that, and `start_again` is called.
+    The set keeps the task alive, because an event loop holds only weak references to its tasks.
+
+    If the application cancels the task before its first step, `work` never runs and cannot handle the cancellation. In that case,
+    call `start_again`.
     """
     has_begun = False
 
@@ -302,13 +324,19 @@ def _start_task(work: BackgroundTask, tasks: set[asyncio.Task[None]], start_agai
 class _Request(aiohttp.ClientRequest):
     @property
     def connection_key(self) -> Any:
-        """With another key, a request finds none of the idle connections."""
+        """The key under which aiohttp looks for an idle connection to reuse.
+
+        A request with the `OWN_CONNECTION` header gets a different key, so it finds no idle connection and opens a new one.
+        """
         key = super().connection_key
         return key._replace(proxy_headers_hash=0) if self.headers.get(OWN_CONNECTION[0]) == OWN_CONNECTION[1] else key
 
 
 class _Connector(aiohttp.TCPConnector):
-    """Makes connections that read at most `_READ_BYTES` at a time, and can close the idle ones, which aiohttp does not offer."""
+    """A connector with two features that aiohttp lacks.
+
+    Its connections read at most `_READ_BYTES` at a time, and its idle connections can be closed on demand.
+    """
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
@@ -319,10 +347,13 @@ class _Connector(aiohttp.TCPConnector):
             if url is None or last_url.origin() == URL(url, encoded=True).origin():
                 del self._idle[protocol]
                 if protocol.transport is not None:
-                    protocol.transport.abort()  # TLS would wait for the other end.
+                    protocol.transport.abort()  # A graceful `close` would wait for the peer's TLS shutdown.
 
     async def connect(self, req: aiohttp.ClientRequest, *arguments: Any, **options: Any) -> aiohttp.connector.Connection:
-        """Take the newest idle connection. With the oldest, all would stay in use, even if one is enough."""
+        """Return a connection for the request, and reuse the newest idle connection if there is one.
+
+        Reusing the oldest would rotate through all connections and keep them all open, even when one is enough.
+        """
         if len(self._idle) > 1 and isinstance(idle := getattr(self, "_conns", {}).get(req.connection_key), deque):
             idle.rotate()
         try:
@@ -332,13 +363,16 @@ class _Connector(aiohttp.TCPConnector):
             raise
         self._idle.pop(connection.protocol, None)
         connection.add_callback(partial(self._idle.__setitem__, connection.protocol, req.url))
-        if hasattr(connection.transport, "max_size"):  # Only asyncio's own transports have it.
+        if hasattr(connection.transport, "max_size"):  # Only asyncio's own transports have this attribute.
             connection.transport.max_size = _READ_BYTES  # type: ignore[union-attr]
         return connection
 
 
 def _stopped(waited_seconds: float) -> NoResponse:
-    """Return the error of a request that has timed out after so long, or with 0, whose scope has ended."""
+    """Return the error for a request that the driver has aborted.
+
+    `waited_seconds` is how long the request waited before it timed out. 0 means that it was aborted because its scope ended.
+    """
     kind = NotSent if _was_connecting.get() else ResponseLost
     if not waited_seconds:
         return kind(ENDED)
@@ -376,7 +410,10 @@ def _call_in(loop: asyncio.AbstractEventLoop, function: Callable[[], object]) ->
 
 
 async def _send_once(request: aiohttp.ClientRequest, handler: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
-    """Prevent aiohttp from repeating a PUT or DELETE without a response, because the node may have executed it."""
+    """Keep aiohttp from retrying a PUT or DELETE that got no response, because the node may have executed it.
+
+    This middleware replaces the errors that aiohttp would retry with the client's own errors.
+    """
     try:
         return await handler(request)
     except aiohttp.ClientConnectorError:
@@ -402,26 +439,30 @@ class _ResponseStream:
             raise ResponseLost("the connection belongs to another event loop")
         content = self._response.content
         try:
-            if content.is_eof():  # The whole body has arrived, usually with the headers. A timer would cost more than reading it.
+            # The whole body has arrived, usually together with the headers. Skip the timeout, because its timer would cost more
+            # than the read.
+            if content.is_eof():
                 return content.read_nowait()
             self._reading.add(self)
             async with timeout(timeout_seconds):
                 return await content.readany()
         except asyncio.TimeoutError as error:
             raise ResponseLost(f"no data for {timeout_seconds:.3g} s", has_timed_out=True) from error
-        except (aiohttp.ClientError, RuntimeError) as error:  # The latter if aiohttp has closed the connection itself.
-            # aiohttp raises one global object for all closed responses. Its traceback would grow, and keep each of them.
+        # aiohttp raises RuntimeError if it has closed the connection itself.
+        except (aiohttp.ClientError, RuntimeError) as error:
+            # Clear the traceback. aiohttp raises the same global exception object for all closed responses, so its traceback
+            # would grow and keep each of those responses alive.
             raise ResponseLost(INCOMPLETE) from error.with_traceback(None)
         finally:
             self._reading.discard(self)
 
     def close(self) -> None:
-        if not self._response.closed:  # At the end of the body, aiohttp has released the connection.
+        if not self._response.closed:  # If the body was read to its end, aiohttp has already released the connection.
             _call_in(self.loop, self._response.close)
 
 
 class _Latch:
-    """See `hraft.client.drivers.interface.Latch`. Several event loops can wait for one."""
+    """See `hraft.client.drivers.interface.Latch`. Tasks in different event loops can wait for the same latch."""
 
     def __init__(self) -> None:
         self._is_set = False
@@ -445,7 +486,9 @@ class _Latch:
         self._waiting.append(woken)
         timer = loop.call_later(timeout_seconds, _wake, woken)
         try:
-            if not self._is_set:  # Otherwise another thread may have set it before this was added.
+            # Check the flag only after adding `woken` to the list. If another thread set the latch before that, it did not see
+            # `woken`, and will never wake it.
+            if not self._is_set:
                 await woken
         finally:
             timer.cancel()

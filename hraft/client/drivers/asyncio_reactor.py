@@ -1,4 +1,7 @@
-"""Runs callbacks under the reactor for asyncio, where a program awaits both futures and Deferreds, as in Scrapy."""
+"""Runs application callbacks under Twisted's asyncio reactor.
+
+With that reactor, which Scrapy uses for example, a callback may await both asyncio futures and Deferreds.
+"""
 
 from __future__ import annotations
 
@@ -11,14 +14,17 @@ from twisted.internet.defer import Deferred
 
 from hraft.client.drivers.interface import BackgroundTask
 
-#: An event loop has only weak references to its tasks.
+#: Keeps the running tasks alive, because an event loop holds only weak references to its tasks.
 _tasks: set[object] = set()
 
 
 def start_in_asyncio(reactor: Any, work: BackgroundTask) -> bool:
-    """Start a task of asyncio, in which `asyncio.timeout` works, too. Return False if the reactor runs on no event loop."""
+    """Start `work` as an asyncio task, so that it can use asyncio features such as `asyncio.timeout`.
+
+    Return False, and start nothing, if `reactor` is not running on an asyncio event loop.
+    """
     module = sys.modules.get("twisted.internet.asyncioreactor")
-    # `__self__` leads through a proxy of the reactor.
+    # `reactor` may be a proxy. The `__self__` of one of its bound methods is the real reactor.
     if module is None or not isinstance(getattr(reactor.callLater, "__self__", None), module.AsyncioSelectorReactor):
         return False
     import asyncio
@@ -34,7 +40,10 @@ def start_in_asyncio(reactor: Any, work: BackgroundTask) -> bool:
 
 
 class _AwaitingDeferreds:
-    """Passes on what a coroutine waits for to its task, with a future in the place of each Deferred."""
+    """Wraps a coroutine so that it can await Deferreds inside an asyncio task.
+
+    Each Deferred that the coroutine awaits is handed to the task as a future. Everything else is passed through unchanged.
+    """
 
     def __init__(self, coroutine: Coroutine[Any, Any, None], loop: Any) -> None:
         self._coroutine = coroutine
@@ -58,11 +67,15 @@ class _AwaitingDeferreds:
 
 
 def _when_fired(awaited: Deferred[Any]) -> Deferred[None]:
-    """Fire after another Deferred, which keeps its result: a coroutine takes that from there when it is resumed."""
+    """Return a Deferred that fires with None once `awaited` has fired.
+
+    `awaited` keeps its result, because the coroutine that awaits it reads the result from there when it resumes.
+    """
 
     def cancel(_: object) -> None:
         awaited.cancel()
-        awaited.addErrback(lambda _: None)  # The coroutine gets the cancellation of its task instead.
+        # Discard the Deferred's failure. The coroutine receives the cancellation of its asyncio task instead.
+        awaited.addErrback(lambda _: None)
 
     def pass_on(result: object) -> object:
         if not fired.called:

@@ -1,10 +1,11 @@
-"""`BlockingDriver`: the I/O of `BlockingClient`, with http.client and threads.
+"""`BlockingDriver`: the I/O of `BlockingClient`, implemented with http.client and threads.
 
-Its methods block instead of suspending, so a coroutine runs to its end in one step. A background task, such as the renewal of a
-lease, is a daemon thread.
+The driver's methods block instead of suspending, so a coroutine runs to completion in one step. Each background task, such as
+lease renewal, runs in a daemon thread.
 
-An exception or a call of a signal handler can arrive between any two steps in a thread of the program. So nothing here has a lock
-that it could find held, and a connection is only closed by the thread that uses it: others shut its socket down.
+In an application thread, a signal handler can raise an exception or call the client between any two steps. So this module has no
+lock that such a call could find already held. For the same reason, a connection is closed only by the thread that is using it.
+Other threads only shut its socket down.
 """
 
 from __future__ import annotations
@@ -64,19 +65,21 @@ from hraft.client.drivers.uwsgi import are_threads_forbidden, forbidding_threads
 from hraft.client.errors import ClientError
 
 _PIECE_BYTES = 64 * 1024
+#: The shortest socket timeout for reading the response headers, once their first byte has arrived.
 _HEADERS_SECONDS = 0.5
-#: How long the exit waits for clean-up that a signal handler has left to a greenlet.
+#: How long interpreter exit waits for each greenlet that `clean_up` has spawned on behalf of a signal handler.
 _CLEAN_UP_SECONDS = 5.0
-#: How long a call waits for the end of the thread that has looked its node up.
+#: After a DNS lookup has returned its result, how long the caller waits for the lookup thread to exit.
 _THREAD_END_SECONDS = 0.2
 _NO_DELAY = nullcontext()
 
 T = TypeVar("T")
-#: Connections without a request, newest last, for each `_pool_key`, with the time when they became idle.
+#: The idle connections for each `_pool_key`, newest last. Each is stored with the time when it became idle.
 _Pool: TypeAlias = "dict[tuple[str, int], list[tuple[http.client.HTTPConnection, float]]]"
 
 atexit.register(check_all)
-#: The idle connections of each driver that was not closed. The collector would close them without a check of their descriptors.
+#: The connection pool of each driver that has not been closed. This reference keeps the garbage collector from closing the
+#: sockets directly, which would skip the check that their file descriptors have not been reused.
 _pools: dict[ref[BlockingDriver], _Pool] = {}
 
 
@@ -92,16 +95,22 @@ def run(call: Coroutine[Any, Any, T]) -> T:
 
 
 def clean_up(call: Coroutine[Any, Any, None]) -> None:
-    """Run a coroutine that closes or releases something. Signal handlers and destructors do that where no other call works."""
+    """Run a coroutine that closes or releases something.
+
+    Unlike `run`, this also works in gevent's hub and during interpreter shutdown. Signal handlers and destructors release things
+    there, although no other client call would work.
+    """
     gevent = _gevent("socket")
     try:
-        if gevent and isinstance(gevent.getcurrent(), gevent.hub.Hub):  # It runs signal handlers, and cannot wait.
+        # gevent runs signal handlers in its hub greenlet, which must not block. So run the call in a new greenlet.
+        if gevent and isinstance(gevent.getcurrent(), gevent.hub.Hub):
             _cleaning.add(greenlet := gevent.spawn(run, call))
             greenlet.rawlink(_cleaning.discard)
         else:
             run(call)
     except Exception as error:
-        # In the last moments of the interpreter, libraries fail in any way. What is left expires.
+        # During interpreter shutdown, libraries can fail with any exception, so such errors are ignored. Anything that was not
+        # released expires on the cluster by itself.
         if isinstance(error, ClientError) or not sys.is_finalizing():
             raise
         call.close()
@@ -124,17 +133,20 @@ def _gevent(module: str) -> Any:
 
 
 def _start_thread(work: Callable[[], None], name: str | None) -> None:
-    """Start a daemon thread in one step; without a name, one that `threading` does not know. Raises NoThread.
+    """Run `work` in a new daemon thread, without waiting for the thread to start. Raises NoThread.
 
-    `Thread.start` waits for the new thread. An exception can arrive in that wait, and under gevent it runs other greenlets, even
-    between a fork and its exec. So a bare thread does that.
+    If `name` is None, the thread is a low-level `_thread` thread that is not registered with `threading`.
+
+    The caller never calls `Thread.start` itself, because that method waits for the new thread. A signal handler could raise an
+    exception during the wait. Under gevent, the wait would also run other greenlets, even between a fork and its exec. So a
+    low-level helper thread calls `Thread.start`.
     """
 
     def start() -> None:
         try:
             with delaying_exit():
                 threading.Thread(target=work, name=name, daemon=True).start()
-        except RuntimeError:  # This thread is the last one that the process can have.
+        except RuntimeError:  # The process cannot start any more threads, so do the work in this helper thread.
             work()
 
     if sys.is_finalizing():
@@ -143,7 +155,8 @@ def _start_thread(work: Callable[[], None], name: str | None) -> None:
         raise NoThread("uWSGI allows no thread here")
     try:
         if _gevent("threading"):
-            # A greenlet goes on after a fork. `threading` has forgotten it then, and a Thread would end with a KeyError.
+            # Under gevent, do not use `threading.Thread`. The "thread" is a greenlet, which keeps running in a forked child.
+            # `threading` drops its record of it at the fork, so a `Thread` would end with a KeyError.
             _thread.start_new_thread(work, ())
         else:
             start_before_exit(work if name is None else start)
@@ -160,15 +173,17 @@ class BlockingDriver:
 
     def __init__(self, files: TlsFiles) -> None:
         files.check()
-        for name in ("idna", "punycode"):  # Otherwise the thread of the first look-up would import them.
+        # Load these codecs now. Otherwise the first DNS lookup would import them in its thread, which is not fork-safe.
+        for name in ("idna", "punycode"):
             codecs.lookup(name)
         self._files = files
         self._idle: _Pool = {}
         _pools[ref(self, lambda reference: _close_idle(_pools.pop(reference)))] = self._idle
-        #: The responses that are not finished, by their id. Not a WeakSet: other threads can change this while it is read, and an
-        #: exception of a signal handler would be lost in the callbacks of a WeakSet.
+        #: The unfinished responses, by their `id`. This is not a WeakSet, for two reasons. Other threads can change the
+        #: collection while it is being read. And an exception from a signal handler would be lost in a WeakSet's callbacks.
         self._streams: dict[int, ref[_ResponseStream]] = {}
-        #: Look-ups whose result nobody has taken. A slow one outlasts its attempt, and serves a later one.
+        #: The DNS lookups whose result has not been used yet, by host. If a lookup outlasts the connection attempt that started
+        #: it, a later attempt uses its result.
         self._lookups: dict[str, _Lookup] = {}
         self._chance = random.Random()
         self.process_id = os.getpid()
@@ -194,7 +209,9 @@ class BlockingDriver:
         _start_thread(work, "hraft-client")
 
     def start_callback(self, task: BackgroundTask) -> None:
-        with forbidding_threads(False):  # A mirror without a thread must not lose a change for `on_change`.
+        # Start a thread even where threads are otherwise forbidden (under uWSGI). If not, a mirror that has no background thread
+        # would fail to deliver a change to its `on_change` callback.
+        with forbidding_threads(False):
             self.start(task)
 
     def call_from_finalizer(self, function: Callable[[], object]) -> None:
@@ -222,7 +239,7 @@ class BlockingDriver:
         return work()
 
     async def let_others_run(self) -> None:
-        sleep(0)  # Releases the interpreter lock.
+        sleep(0)  # Releases the GIL.
 
     async def send(
         self,
@@ -246,7 +263,8 @@ class BlockingDriver:
         self._streams[id(stream)] = ref(stream)
         try:
             scope.add(stream.close)
-            # With TLS 1.3, the end of the handshake arrives with the first response.
+            # With TLS 1.3, the last handshake messages arrive with the first response. So a fork must wait for the first request
+            # on a new TLS connection, as it waits for the handshake.
             with delaying_forks(NETWORK_SECONDS) if idle is None and scheme == "https" else _NO_DELAY:
                 stream.send(method, url[len(origin) :], headers, body, timeout_seconds, patience)
         finally:
@@ -264,11 +282,11 @@ class BlockingDriver:
         _close_idle(self._idle, url)
 
     def forget(self, stream: _ResponseStream) -> bool:
-        """Return True to the first thread that calls this for a response."""
+        """Remove a response from the unfinished ones. Return True only for the first call, even if several threads race."""
         return self._streams.pop(id(stream), None) is not None
 
     def finished(self, stream: _ResponseStream) -> None:
-        """Keep the connection of a finished response for the next request, unless it is closed."""
+        """Return the connection of a finished response to the idle pool, unless the connection is closed."""
         self.forget(stream)
         if stream.connection.sock is not None:
             self._idle.setdefault(stream.pool_key, []).append((stream.connection, self.seconds()))
@@ -278,7 +296,7 @@ class BlockingDriver:
         while connections:
             try:
                 connection, idle_since = connections.pop()
-            except IndexError:  # Another thread has taken it.
+            except IndexError:  # Another thread has taken the last connection.
                 break
             if self.seconds() - idle_since < IDLE_SECONDS and _is_usable(connection):
                 return connection
@@ -295,17 +313,21 @@ class BlockingDriver:
             else http.client.HTTPConnection(netloc, timeout=seconds)
         )
         connection.response_class = _Response
-        connection.auto_open = 0  # It would connect again by itself if another thread closes it.
+        # Without this, http.client would silently reconnect after another thread has closed the connection.
+        connection.auto_open = 0
         expires_at, context = self.seconds() + seconds, None
         try:
             connection.sock = self._open_socket(connection.host, connection.port, expires_at, scope)
-            if scheme == "https":  # Certificates have names without the dot of the root.
+            # A trailing dot is stripped from the host name below, because the names in certificates have none.
+            if scheme == "https":
                 context = self._files.context()
                 with delaying_forks(NETWORK_SECONDS):
                     connection.sock = context.wrap_socket(
                         connection.sock, server_hostname=connection.host.rstrip("."), do_handshake_on_connect=False
                     )
-                    expires_at = inf  # From here on, a TimeoutError is one of the program.
+                    # `_patiently` turns handshake timeouts into NotSent. So from here on, a TimeoutError comes from the
+                    # application (a signal handler), and must not be treated as a network error.
+                    expires_at = inf
                     handshake = partial(_patiently, connection.sock, connection.sock.do_handshake, patience, NotSent)
                     _set_up(connection.sock, handshake, scope)
         except BaseException as error:
@@ -320,7 +342,7 @@ class BlockingDriver:
         return connection
 
     def _open_socket(self, host: str, port: int, expires_at: float, scope: Ending) -> socket.socket:
-        """Connect to the first address of a host that accepts. Raises OSError."""
+        """Try the addresses of `host` in order, and return a socket for the first that accepts. Raises OSError."""
         lookup = self._lookups.get(host) or self._lookups.setdefault(host, _Lookup(host))
         if not lookup.wait(expires_at - self.seconds(), scope):
             raise TimeoutError
@@ -343,7 +365,10 @@ class BlockingDriver:
 
 
 def _connected_socket(address: str, port: int, timeout_seconds: float, scope: Ending) -> socket.socket:
-    """Like `socket.create_connection`, but a fork waits for the look-up, which takes locks even for an address."""
+    """Return a connected socket, like `socket.create_connection`, but make forks wait during `getaddrinfo`.
+
+    `getaddrinfo` takes locks even for a numeric address, and a forked child must not inherit them while they are held.
+    """
     with delaying_forks(NETWORK_SECONDS):
         family, kind, protocol, _, target = socket.getaddrinfo(address, port, type=socket.SOCK_STREAM)[0]
     opened = socket.socket(family, kind, protocol)
@@ -357,7 +382,7 @@ def _connected_socket(address: str, port: int, timeout_seconds: float, scope: En
 
 
 def _set_up(opened: socket.socket, step: Callable[[], object], scope: Ending) -> None:
-    """Connect a new socket, or make its handshake, until the scope ends."""
+    """Run `step`, which connects a new socket or performs its TLS handshake. If `scope` ends first, abort the step."""
 
     def stop() -> None:
         stops.append(True)
@@ -376,7 +401,11 @@ def _set_up(opened: socket.socket, step: Callable[[], object], scope: Ending) ->
 
 
 def _patiently(opened: socket.socket, step: Callable[[], T], patience: Patience | None, kind: type[NoResponse]) -> T:
-    """Repeat a step that waits for a socket after each timeout, while there is patience. Then raise this kind of error."""
+    """Call `step`, which blocks on the socket, and return its result.
+
+    When the socket times out, `patience` returns how many more seconds to wait, and `step` is retried. If `patience` is None or
+    returns 0, raise an error of the class `kind`.
+    """
     seconds = waited_seconds = opened.gettimeout() or 0.0
     while True:
         expires_at = monotonic_seconds() + seconds
@@ -392,25 +421,34 @@ def _patiently(opened: socket.socket, step: Callable[[], T], patience: Patience 
 
 
 def _shut_down(opened: socket.socket) -> None:
-    """End each wait for a socket, in any thread. The method of a TLS socket would let that thread go on without TLS."""
+    """Shut a socket down, which wakes any thread that is blocked on it.
+
+    For a TLS socket, this calls the `shutdown` of the plain socket. `SSLSocket.shutdown` would remove the TLS layer, and the
+    other thread would continue without encryption.
+    """
     plain: Any = super(ssl.SSLSocket, opened) if isinstance(opened, ssl.SSLSocket) else opened
     try:
         if is_own(opened):
             plain.shutdown(socket.SHUT_RDWR)
     except OSError as error:
-        if error.errno is None:  # A signal handler has raised it.
+        if error.errno is None:  # Without an errno, the error is from a signal handler, not from the socket.
             raise
 
 
 def _pool_key(origin: str) -> tuple[str, int]:
-    """A socket of gevent works only in the native thread of its hub. A thread that has started before the patch has its own."""
+    """Return the key of the idle connections to `origin` that the current thread may reuse.
+
+    Under gevent, the key includes the current hub, because a gevent socket works only in the native thread of its hub. A thread
+    that was started before the monkey patching has a hub of its own.
+    """
     gevent = _gevent("socket")
     return origin, id(gevent.get_hub()) if gevent else 0
 
 
 def _close_idle(pool: _Pool, url: str | None = None) -> None:
     for (origin, _), connections in tuple(pool.items()):
-        with suppress(IndexError):  # One at a time, because other threads take them, too.
+        # Pop one connection at a time until the list is empty, because other threads also take connections from it.
+        with suppress(IndexError):
             while url is None or f"{url}/".startswith(f"{origin}/"):
                 _close(connections.pop()[0])
 
@@ -422,16 +460,18 @@ def _close(connection: http.client.HTTPConnection) -> None:
 
 
 class _Lookup:
-    """Finds the addresses of a host in a thread, because `getaddrinfo` has no timeout."""
+    """Resolves a host name in a separate thread, because `getaddrinfo` has no timeout."""
 
     def __init__(self, host: str) -> None:
         self.addresses: list[str] = []
         self._is_done = False
         self._waiting: list[_Latch] = []
         work = partial(self._run, host)
-        #: The thread lets go of its function when it has run its last instruction.
+        #: A weak reference to the thread's function. It dies when the thread has run its last instruction, which lets `wait`
+        #: detect that the thread has exited.
         self._work = ref(work)
-        if ":" in host or host.replace(".", "").isdecimal():  # An address, which may have a scope.
+        # An IP address needs no lookup. An IPv6 address may include a scope id.
+        if ":" in host or host.replace(".", "").isdecimal():
             self.addresses = [host]
             self._is_done = True
             return
@@ -448,7 +488,7 @@ class _Lookup:
             woken.set()
 
     def wait(self, timeout_seconds: float, scope: Ending) -> bool:
-        """Return whether the look-up has ended before the timeout and the scope."""
+        """Wait for the lookup, and return whether it has finished. The wait ends early at the timeout or when `scope` ends."""
         self._waiting.append(woken := _Latch())
         if not self._is_done:
             try:
@@ -456,7 +496,8 @@ class _Lookup:
                 run(woken.wait(timeout_seconds))
             finally:
                 scope.discard(woken.set)
-        # uWSGI forks without the hooks of Python. If a thread waits for the interpreter then, the child hangs.
+        # Wait briefly for the lookup thread to exit. uWSGI forks without running Python's fork hooks, and if a thread is waiting
+        # for the GIL at that moment, the child hangs.
         until = monotonic_seconds() + _THREAD_END_SECONDS
         while self._is_done and self._work() and monotonic_seconds() < until:
             sleep(0.001)
@@ -464,34 +505,45 @@ class _Lookup:
 
 
 def _is_usable(connection: http.client.HTTPConnection) -> bool:
-    """Return False if an idle connection was closed by the program, or by the node, for example because it was restarted."""
+    """Return whether an idle connection is still open.
+
+    The application may have closed its file descriptor, or the node may have closed the connection, for example at a restart.
+    """
     return connection.sock is not None and is_own(connection.sock) and not is_readable(connection.sock, 0.0)
 
 
-#: A timer of another library, such as gevent, can end a timeout this much too early.
+#: How much too early a timeout can fire when another library, such as gevent, provides the timer.
 _EARLY_SECONDS = 0.002
-#: Clocks and timers can have steps of 16 ms. So the words of a socket's own timeout count for a longer time.
+#: How much too early a timeout can fire and still count as the socket's, if its message matches `_SOCKET_TIMEOUT`. This tolerance
+#: is larger than `_EARLY_SECONDS`, because clocks and timers can have a resolution of 16 ms.
 _COARSE_SECONDS = 0.05
 _SOCKET_TIMEOUT = re.compile(r"(.*The (read|write|handshake) operation )?timed out")
 
 
 def _is_network_error(error: BaseException, expires_at: float) -> bool:
-    """Return whether a connection has failed with this error, whose timeout was over at `expires_at`.
+    """Return whether `error` is a failure of the connection, rather than an exception raised by the application.
 
-    Any other exception belongs to the program and must reach it. Celery, for example, raises one in a signal handler when the
-    time limit of a task is over.
+    `expires_at` is when the socket's timeout is due. A TimeoutError well before that time is not from the socket.
+
+    An exception from the application must propagate unchanged. Celery, for example, raises one in a signal handler when a task
+    exceeds its time limit.
     """
     if isinstance(error, OSError) and error.errno is None and not isinstance(error, ssl.SSLError | http.client.HTTPException):
-        # Errors of the operating system have a number. A timeout of a socket has none, and always the same class.
+        # Operating system errors have an errno, and this error has none. So it is only a network error if it is a socket timeout,
+        # whose class is always exactly TimeoutError.
         early_seconds = _COARSE_SECONDS if _SOCKET_TIMEOUT.fullmatch(str(error)) else _EARLY_SECONDS
         return type(error) is TimeoutError and monotonic_seconds() >= expires_at - early_seconds
     return isinstance(error, OSError | http.client.HTTPException)
 
 
 class _Response(http.client.HTTPResponse):
-    """The short timeouts of `_patiently` are only for the first byte. Within the headers, one would lose what was read."""
+    """An HTTP response that applies a short socket timeout only to the wait for its first byte.
 
-    #: The finalizer reads it, even if a signal has interrupted the constructor.
+    `_patiently` uses short timeouts, and retries after each one. A timeout in the middle of the headers would lose the part that
+    was already read, so the timeout is raised to `_HEADERS_SECONDS` once the first byte has arrived.
+    """
+
+    #: A class-level default, because the finalizer reads `fp` even if a signal handler has interrupted the constructor.
     fp: Any = None
 
     def __init__(self, sock: socket.socket, *arguments: Any, **options: Any) -> None:
@@ -523,7 +575,8 @@ class _ResponseStream:
         self._driver = driver
         self._socket = connection.sock
         self._response: http.client.HTTPResponse | None = None
-        #: False from `read` at the end of the body, and True from `close`. The first one says whether the stream is cut off.
+        #: Records how the stream ended: `read` appends False at the end of the body, and `close` appends True. The two can race,
+        #: so the first item decides. True there means that the stream was cut off.
         self._ends: list[bool] = []
         self._is_in_use = False
 
@@ -537,10 +590,12 @@ class _ResponseStream:
         patience: Patience | None,
     ) -> None:
         """Send the request, and wait for the headers of the response."""
-        with self._errors(response_timeout, timeout_seconds, NotSent):  # A node ignores a request without its end.
+        # A failure while sending counts as NotSent, because a node ignores an incomplete request.
+        with self._errors(response_timeout, timeout_seconds, NotSent):
             if self._socket.gettimeout() != timeout_seconds:
                 self._socket.settimeout(timeout_seconds)
-            # http.client would send the body by itself, which costs both ends another system call.
+            # Collect the output of http.client, and send it in one piece. http.client would send the headers and the body
+            # separately, which costs both the client and the node an extra system call.
             pieces: list[bytes] = []
             self.connection.send = pieces.append  # type: ignore[method-assign, assignment]
             self.connection.request(method, target, body, dict(headers))
@@ -548,7 +603,8 @@ class _ResponseStream:
             try:
                 self._socket.sendall(b"".join(pieces))
             except (ssl.SSLError, ConnectionError):
-                self._socket.recv(1)  # Raises the reason if the node has sent one, for example that it requires a certificate.
+                # If the node has sent a TLS alert, for example "certificate required", this read raises that more useful error.
+                self._socket.recv(1)
                 raise
         with self._errors(lambda _: response_timeout(timeout_seconds), inf):
             self._response = _patiently(self._socket, self.connection.getresponse, patience, ResponseLost)
@@ -560,8 +616,9 @@ class _ResponseStream:
         if self._ends and not self._ends[0]:
             return b""
         with self._errors("no data for {:.3g} s".format, timeout_seconds):
-            # With "Connection: close", newer Pythons close the socket together with the last byte (cpython#113199).
-            # And setting the timeout is a system call, and a change of threads.
+            # Set the timeout only if the response is still open: with "Connection: close", newer Python versions close the socket
+            # as soon as the last byte is read (cpython#113199). Also skip it if the timeout is unchanged, because setting it
+            # costs a system call and a thread switch.
             if not self._response.isclosed() and self._socket.gettimeout() != timeout_seconds:
                 self._socket.settimeout(timeout_seconds)
             data = self._response.read1(_PIECE_BYTES)
@@ -589,7 +646,10 @@ class _ResponseStream:
     def _errors(
         self, describe_timeout: Callable[[float], str], timeout_seconds: float, kind: type[NoResponse] = ResponseLost
     ) -> Iterator[None]:
-        """Close the connection after an exception, and raise those of the network as this kind of NoResponse."""
+        """Guard a block of socket I/O: close the connection after any exception, and raise network errors as `kind`.
+
+        `describe_timeout` receives `timeout_seconds`, and returns the error text for a timeout.
+        """
         expires_at = monotonic_seconds() + timeout_seconds
         try:
             self._is_in_use = True
@@ -604,7 +664,9 @@ class _ResponseStream:
             self.close()
             cause = error.__context__ if isinstance(error, http.client.IncompleteRead) else None
             if isinstance(cause, ValueError) and "invalid literal for int()" not in str(cause):
-                raise cause from None  # http.client takes any ValueError for a malformed chunk, also one of the program.
+                # http.client reports any ValueError as a malformed chunk, even one that the application raised in a signal
+                # handler. Re-raise the application's error.
+                raise cause from None
             if not _is_network_error(error, expires_at):
                 raise
             if isinstance(error, TimeoutError):
@@ -619,7 +681,10 @@ class _ResponseStream:
 
 
 class _Latch:
-    """See `hraft.client.drivers.interface.Latch`. Unlike an Event, it has no lock that a forked child could find held."""
+    """See `hraft.client.drivers.interface.Latch`.
+
+    Unlike `threading.Event`, it has no shared lock that a forked child could inherit while the lock is held.
+    """
 
     def __init__(self) -> None:
         self._is_set = False

@@ -1,11 +1,12 @@
-"""Detects the end of a `with` statement even if an exception of a signal handler prevents its `__exit__` from doing anything.
+"""Detects that a `with` statement has ended, even if an exception from a signal handler kept `__exit__` from running.
 
-No `try` can cover the last step of `__enter__`, or the first step of `__exit__`. But the statement looks up `__exit__` before it
-calls `__enter__`, and keeps the bound method until it ends. So the statement has ended when that method is freed.
+A signal handler can raise an exception in the last step of `__enter__` or the first step of `__exit__`, where no `try` can catch
+it. A lock that the block holds would then never be released. But a `with` statement looks up `__exit__` before it calls
+`__enter__`, and keeps the bound method until the statement ends. So when that method is freed, the statement has ended.
 
-Other code, such as `ExitStack`, can make the same two steps, and then drop the method while the program still needs its lock.
-So a block only ends with the method if the bytecode proves that a `with` statement has made both steps. In every other case,
-only a call of `__exit__` ends the block.
+Other code, such as `ExitStack`, can also look up `__exit__` and call `__enter__`, and then drop the bound method while the
+application still needs its lock. So freeing the method only ends the block if the caller's bytecode proves that a `with`
+statement made both the lookup and the call. In every other case, only a call of `__exit__` ends the block.
 """
 
 from __future__ import annotations
@@ -39,23 +40,28 @@ class _Block:
     """An object that is freed when its `with` statement has ended."""
 
 
-#: The block of each bound `__exit__`. The garbage collector clears weak references to garbage before it closes a generator that
-#: is part of that garbage. This second reference keeps a block out of the garbage, so that the block lasts until the generator
-#: has left its `with` statement.
+#: Maps a weak reference to each bound `__exit__` method to its `_Block`. The bound method also refers to the `_Block`, but that
+#: is not enough when a generator is suspended inside the `with` statement and becomes garbage. The garbage collector clears weak
+#: references to garbage before it closes such a generator, so the block would seem to end too early. The reference from this dict
+#: keeps the `_Block` from being garbage until the generator has left its `with` statement.
 _blocks: dict[ref[Any], _Block] = {}
-#: The statement of each thread that has looked up `__exit__`, and is about to call `__enter__`.
+#: For each thread, the `with` statement that has just looked up `__exit__` and is about to call `__enter__`.
 _latest = local()
 
 
 def _offset_of_enter(frame: FrameType) -> int | None:
-    """Return the offset at which the frame will call `__enter__`, or None unless it is known to begin a `with` statement."""
+    """Return the bytecode offset at which `frame` will call `__enter__`.
+
+    Return None unless the frame is provably at the start of a `with` statement.
+    """
     version = sys.version_info[:2]
     if sys.implementation.name != "cpython" or version not in _WITH_INSTRUCTIONS:
         return None
     instruction, distance_bytes = _WITH_INSTRUCTIONS[version]
     code = frame.f_code.co_code
     offset = frame.f_lasti
-    while opname[code[offset]] == "EXTENDED_ARG":  # Python 3.10 reports the offset of this prefix for a long statement.
+    # For a long `with` statement, Python 3.10 reports the offset of the EXTENDED_ARG prefix. Skip to the instruction.
+    while opname[code[offset]] == "EXTENDED_ARG":
         offset += _INSTRUCTION_SIZE_BYTES
     if opname[code[offset]] != instruction:
         return None
@@ -73,7 +79,8 @@ class _Exit:
         caller = sys._getframe().f_back
         if caller is not None and (offset := _offset_of_enter(caller)) is not None:
             block = vars(bound)["block"] = _Block()
-            # The callback is not written in Python, because it would swallow the exception of a signal handler.
+            # The weakref callback is a built-in method on purpose. A signal handler can run inside a callback that is written in
+            # Python, and its exception would be swallowed there.
             _blocks[ref(bound, _blocks.pop)] = block
             _latest.statement = (id(manager), id(caller), offset), ref(block)
         return bound
@@ -85,11 +92,11 @@ def owning_block(method: F) -> F:
 
 
 def block_of(manager: object) -> object:
-    """Return an object that lives as long as the block that is being entered. Call this directly in `__enter__`.
+    """Return an object that is freed when the `with` block being entered ends. Call this directly from `manager.__enter__`.
 
-    Never keep the result in a variable, because tracebacks keep variables alive.
+    Never store the result in a variable, because a traceback would keep the variable, and so the object, alive.
 
-    Unless a `with` statement has provably called `__enter__`, the result is the class of the manager, which is never freed.
+    If the caller of `__enter__` is not provably a `with` statement, return the class of `manager`, which is never freed.
     """
     expected_call, block = vars(_latest).pop("statement", (None, None))
     caller = sys._getframe(1).f_back

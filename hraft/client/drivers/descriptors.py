@@ -1,7 +1,8 @@
-"""Keeps the blocking driver away from descriptors that are no longer its own.
+"""Prevents the blocking driver from using file descriptors that no longer belong to its sockets.
 
-A program that becomes a daemon closes all descriptors, and its next files get the same numbers. A socket object does not notice
-that, and would read, write or close the program's file. So the driver compares the inode before it uses a socket again.
+An application that daemonizes closes all file descriptors, and the files that it opens next reuse their numbers. A socket object
+does not notice this, and would read, write or close the application's file. So the driver records the inode of each socket, and
+checks it before it uses the socket again.
 """
 
 from __future__ import annotations
@@ -17,39 +18,45 @@ from weakref import ref
 
 from hraft.operating_system import IS_POSIX
 
-#: A wait for data goes on with the file that has taken the number, so it is interrupted for a check.
+#: How often a wait for data is interrupted to check that the file descriptor still belongs to the socket. If the application has
+#: reused the descriptor number, the wait would otherwise continue on the application's file.
 _CHECK_INTERVAL_SECONDS = 1.0
-#: The process and the inode of each socket. Not a WeakKeyDictionary, whose callbacks would lose a signal handler's exception.
+#: For each socket, the id of the process that opened it, and its inode. This is not a WeakKeyDictionary, because its weakref
+#: callbacks are Python code, and an exception that a signal handler raises in such a callback is lost.
 _sockets: dict[ref[socket.socket], tuple[int, int | None]] = {}
 
 
 def adopt(opened: socket.socket) -> None:
-    """Note that the driver has just opened this socket."""
+    """Register a socket that the driver has just opened, so that `is_own` can check it later."""
     _sockets[ref(opened, _sockets.pop)] = os.getpid(), _inode(opened)
 
 
 def is_own(opened: socket.socket) -> bool:
-    """Return whether a socket still has its descriptor. If not, it forgets the number, so that `close` does no harm."""
+    """Return whether the socket's file descriptor still refers to that socket.
+
+    If it does not, detach the socket object from the descriptor, so that `close` cannot close an unrelated file.
+    """
     known = _sockets.get(ref(opened))
-    if known is None or (known[1] is not None and known[1] == _inode(opened)):  # An unknown one was opened just now.
+    # A socket that is not registered yet was opened just now, so its descriptor is valid.
+    if known is None or (known[1] is not None and known[1] == _inode(opened)):
         return True
     opened.detach()
     return False
 
 
 def _inode(opened: socket.socket) -> int | None:
-    if not IS_POSIX:  # On Windows, sockets are no descriptors.
+    if not IS_POSIX:  # On Windows, sockets are not file descriptors.
         return 0
     try:
         return os.fstat(opened.fileno()).st_ino
     except OSError as error:
-        if error.errno is None:  # A signal handler has raised it.
+        if error.errno is None:  # Without an errno, the error is from a signal handler, not from `fstat`.
             raise
         return None
 
 
 def is_readable(opened: socket.socket, timeout_seconds: float) -> bool:
-    """Wait until a socket has data or has ended. Return False after the timeout."""
+    """Wait until the socket has data or its connection is closed, and return True. Return False on timeout."""
     try:
         if not hasattr(select, "poll"):  # On Windows, and under eventlet.
             return bool(select.select([opened], [], [], timeout_seconds)[0])
@@ -61,7 +68,10 @@ def is_readable(opened: socket.socket, timeout_seconds: float) -> bool:
 
 
 class CheckedReader(io.RawIOBase):
-    """Reads a response that stays open, such as a watch. The program may close the descriptor during any wait for data."""
+    """Reads a long-lived response, such as a watch, and checks the socket's file descriptor before each read.
+
+    The check is needed because the application may close the descriptor during any wait for data.
+    """
 
     def __init__(self, reader: Any, opened: socket.socket) -> None:
         self._reader = reader
@@ -71,7 +81,7 @@ class CheckedReader(io.RawIOBase):
         return True
 
     def readinto(self, buffer: Any) -> Any:
-        """Wait for data within the timeout of the socket, and read it if the descriptor is still the socket's."""
+        """Wait for data up to the socket's timeout, and read it if the file descriptor still belongs to the socket."""
         opened = self._socket
         has_data = isinstance(opened, ssl.SSLSocket) and opened.pending() > 0
         remaining_seconds = opened.gettimeout() or 0.0
@@ -90,9 +100,11 @@ class CheckedReader(io.RawIOBase):
 
 
 def leave_sockets_to_parent() -> None:
-    """In a child process, end its part in each inherited connection, and never touch these numbers again.
+    """After a fork, release the child's copy of each inherited connection, so that only the parent uses it.
 
-    An ended connection takes the place of each one, because greenlets go on in a child, and may be waiting for the number.
+    The file descriptors are not simply closed, because greenlets keep running in the child and may be waiting on them. Instead,
+    each descriptor is redirected to a connection that is already closed. The socket objects are detached, so the driver never
+    uses these descriptor numbers again.
     """
     inherited = [reference() for reference, (process_id, _) in _sockets.copy().items() if process_id != os.getpid()]
     if owned := [opened for opened in inherited if opened is not None and is_own(opened)]:
@@ -104,7 +116,10 @@ def leave_sockets_to_parent() -> None:
 
 
 def check_all() -> None:
-    """Check each socket before the interpreter closes it at the exit, while the program's files may have unwritten data."""
+    """Detach each socket whose file descriptor has been reused. This runs at exit.
+
+    Otherwise the interpreter, in closing such a socket, would close an application file that may still have unwritten data.
+    """
     for reference in _sockets.copy():
         if (opened := reference()) is not None:
             is_own(opened)

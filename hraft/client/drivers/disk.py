@@ -1,4 +1,4 @@
-"""`RealDisk`: the files of mirrors, which several threads and processes may read and replace at the same time."""
+"""`RealDisk`: access to the cache files of mirrors, which several threads and processes may read and replace at once."""
 
 from __future__ import annotations
 
@@ -18,12 +18,14 @@ from hraft.operating_system.files import (
     lock_for_process,
 )
 
-#: How long a writer waits for another one, and a fork for a reader or a writer.
+#: The longest time that a writer waits for another writer's lock. It also limits how long a fork waits for a read or write in
+#: progress.
 PATIENCE_SECONDS = 1.0
 _LOOK_SECONDS = 0.005
 _MODE = 0o600
 _FLAGS = os.O_WRONLY | os.O_CREAT | O_BINARY | O_NOFOLLOW
-#: A file lock belongs to a whole process, so its threads need another one. A child must not use those of its parent.
+#: A thread lock for each process id and lock file. A file lock belongs to the whole process, so it does not exclude that
+#: process's other threads. The process id is in the key so that a forked child does not use its parent's locks.
 _thread_locks: dict[tuple[int, str], threading.Lock] = {}
 
 
@@ -44,7 +46,7 @@ class RealDisk:
 
 
 def _check_regular(path: str) -> None:
-    """Raise OSError for a device, which must not be replaced, and for a pipe, which would block."""
+    """Raise OSError unless `path` is a regular file. A device must not be replaced, and reading a pipe would block."""
     if not stat.S_ISREG(os.stat(path).st_mode):
         raise OSError(errno.EINVAL, "it is not a regular file")
 
@@ -60,12 +62,16 @@ def _read(path: str) -> bytes | None:
 
 @contextmanager
 def _created(path: str, flags: int = 0) -> Iterator[int]:
-    """Open a file without a buffer, which a forked child could flush again."""
+    """Open or create a file for writing, and yield its file descriptor.
+
+    The file is unbuffered, because a forked child would inherit a buffer and could flush it a second time.
+    """
     with delaying_forks(PATIENCE_SECONDS):
         descriptor = os.open(path, _FLAGS | flags, _MODE)
     try:
         if hasattr(os, "fchmod"):
-            with suppress(OSError):  # The umask may have removed bits. Some file systems have no modes.
+            # Set the mode again, because the umask may have removed bits. This fails on file systems without modes.
+            with suppress(OSError):
                 os.fchmod(descriptor, _MODE)
         yield descriptor
     finally:
@@ -94,7 +100,8 @@ def _locked(path: str) -> Iterator[None]:
 
 
 def _replace(path: str, content: bytes) -> None:
-    temporary = f"{path}.new"  # All writers use one name, so each removes what a killed one has left.
+    # All writers use the same temporary name, so a file left by a killed writer is removed by the next writer.
+    temporary = f"{path}.new"
     with suppress(FileNotFoundError):
         os.unlink(temporary)
     try:

@@ -1,10 +1,12 @@
-"""Keeps a fork from copying the work of a client's thread half done, and the exit from ending it in the middle.
+"""Makes `fork` and interpreter exit wait until the client's background threads are at a safe point.
 
-A child has only the thread that has forked. What another one was doing stays as it was: a module is half imported, or a lock of
-the C library, of OpenSSL or of stderr is held for ever. So what can be foreseen is done before the first thread starts, and a
-fork waits for the rest. This module has no lock, because a child would inherit that, too.
+A forked child contains only the thread that called `fork`. The work of all other threads is frozen in the child: a module stays
+half imported, or a lock of the C library, OpenSSL or stderr is held forever. So the client does predictable work, such as
+imports, before it starts its first thread. It wraps all other unsafe work in `delaying_forks`, and a fork waits for those blocks
+to end. This module uses no lock itself, because a child could inherit that lock while it is held.
 
-At its exit, Python ends the threads wherever they are. Compiled code, such as that of pydantic, then crashes the process.
+At exit, Python stops daemon threads wherever they are. If a thread is in compiled code, such as pydantic's, the process crashes.
+So the exit waits for the same blocks.
 """
 
 from __future__ import annotations
@@ -20,44 +22,58 @@ from functools import cache
 from importlib import import_module
 from time import monotonic, sleep
 
-#: How long a fork waits for a look-up or a handshake. One that takes longer waits for the network, and holds no lock.
+#: How long a fork waits for a DNS lookup or a TLS handshake in another thread. If either takes longer, it is waiting for the
+#: network and holds no lock, so forking is safe.
 NETWORK_SECONDS = 1.0
-#: How long it waits for other work, which may include code of the program, and for all work together.
+#: How long a fork waits for work other than network calls. Such work may include application code. This is also the limit on the
+#: total wait of one fork.
 _WORK_SECONDS = 10.0
-#: How long the exit waits for a callback of the program, which may never return.
+#: How long interpreter exit waits for an application callback, which may never return.
 _CALLBACK_SECONDS = 2.0
 _LOOK_SECONDS = 0.001
-#: No thread has this identifier.
+#: A placeholder thread id that no real thread has.
 _NO_THREAD = 0
-#: For the log, and what it imports when it first formats a traceback.
+#: The modules to import before the first background thread starts: `logging`, and the modules that it imports lazily when it
+#: first formats a traceback.
 _MODULES = ["logging", "ast", "tokenize", "unicodedata"]
 if sys.version_info >= (3, 13):
     _MODULES.append("_suggestions")
 if sys.version_info >= (3, 15):
     _MODULES.append("_colorize")
 
-#: The thread of each piece of work, when it began, and how long a fork waits for it.
+#: The work in progress that a fork or the exit must wait for. Each value holds the thread id, the start time, and the longest
+#: time in seconds that a fork waits for that work.
 _work: dict[object, tuple[int, float, float]] = {}
 _forking_threads: set[int] = set()
-#: The thread that ends the interpreter. From then on, no other one begins any work.
+#: The thread that is shutting the interpreter down. Once it is in this set, other threads block before they begin new work in
+#: `delaying_forks`.
 _exiting_threads: set[int] = set()
 
 
 @cache
 def prepare_for_threads() -> None:
-    """Import what background threads need. uWSGI forks without the hooks of Python, so it would not wait for them."""
+    """Import the modules that background threads need, before the first such thread starts.
+
+    A fork during an import in another thread would leave the module half imported in the child. `delaying_forks` cannot prevent
+    that under uWSGI, which forks without running Python's fork hooks.
+    """
     for name in _MODULES:
         import_module(name)
-    # The latest hook runs first. That of `logging` takes a lock which the awaited work may need.
+    # Register the fork hooks again, so that ours runs before the hook of `logging`: the hook registered last runs first. The
+    # `logging` hook takes a lock, and the work that our hook waits for may need that lock.
     _register_hooks()
 
 
 @contextmanager
 def delaying_forks(longest_seconds: float = _WORK_SECONDS) -> Iterator[None]:
-    """Let a fork in another thread wait for the end of the block, but not longer than this after the beginning of either."""
+    """Make a fork in another thread wait until this block ends. Interpreter exit also waits for the block.
+
+    The fork stops waiting `longest_seconds` after the block began or the fork was called, whichever came first.
+    """
     piece, thread = object(), threading.get_ident()
     try:
-        # Each side announces itself before it looks for the other one, so at least one of them notices.
+        # This thread registers its work before it checks for a pending fork, and a forking thread registers itself before it
+        # checks for work. So at least one of the two sees the other.
         _work[piece] = thread, monotonic(), longest_seconds
         while (_forking_threads or _exiting_threads) and _must_wait(thread, longest_seconds):
             _work.pop(piece, None)
@@ -69,14 +85,16 @@ def delaying_forks(longest_seconds: float = _WORK_SECONDS) -> Iterator[None]:
 
 
 def delaying_exit() -> AbstractContextManager[None]:
-    """Let the exit wait for the end of the block, but no fork."""
+    """Make interpreter exit wait until this block ends. Forks do not wait for the block."""
     return delaying_forks(0.0)
 
 
 def start_before_exit(work: Callable[[], None]) -> None:
-    """Start a bare thread, and let the exit wait for its first instruction. Raises RuntimeError if there is no thread.
+    """Run `work` in a low-level `_thread` thread, and make interpreter exit wait until that thread has begun to run.
 
-    Before Python 3.11.6, a thread that begins to run after the exit reads freed memory (CPython's gh-108987).
+    Before Python 3.11.6, a thread that only begins to run after the exit reads freed memory (CPython's gh-108987).
+
+    Raises RuntimeError if no thread can be started.
     """
     piece = object()
 
@@ -94,13 +112,20 @@ def start_before_exit(work: Callable[[], None]) -> None:
 
 
 def _must_wait(thread: int, longest_seconds: float) -> bool:
-    if _exiting_threads:  # Work within other work goes on, because the exit waits for the outer one.
+    """Return whether `thread` must wait before it enters a `delaying_forks` block, given that a fork or the exit is pending."""
+    # During the exit, only a thread's outermost block waits. A nested block must proceed, because the exit is waiting for the
+    # outer block to end.
+    if _exiting_threads:
         return thread not in _exiting_threads and [each for each, _, _ in _work.copy().values()].count(thread) == 1
     return longest_seconds > 0 and thread not in _forking_threads
 
 
 class _Exit:
-    """Waits after all hooks of `atexit`, when Python lets go of them. Hooks of the program may still need the threads."""
+    """Makes interpreter exit wait for the background work in progress.
+
+    The wait is in `__del__`, which runs when Python releases the `atexit` hooks, after it has called all of them. Waiting in a
+    hook would be too early, because the application's own hooks may still need the client's threads.
+    """
 
     _is_due = False
 
@@ -119,9 +144,12 @@ class _Exit:
 
 
 def _before_fork() -> None:
-    """Wait for a moment without work. Until then new work may begin, because the awaited work may depend on it."""
+    """Delay the fork until no other thread is inside a `delaying_forks` block, or the blocks' time limits have passed.
+
+    While the fork waits, other threads may enter new blocks, because the work that it waits for may depend on them.
+    """
     own, forked_at = threading.get_ident(), monotonic()
-    if own in _forking_threads:  # The hook is registered twice.
+    if own in _forking_threads:  # This hook is registered twice, and has already run for this fork.
         return
     _forking_threads.add(own)
     while any(

@@ -1,7 +1,8 @@
 """The I/O interface of the client.
 
-The client's logic is written once, as coroutines that wait only for the methods of a `Driver`. It knows neither a reactor nor an
-event loop. There are three drivers: `asyncio`, `twisted`, and `blocking`, whose methods block, so that coroutines never suspend.
+The client's logic is written once, as coroutines that await only the methods of a `Driver`. So that logic does not depend on a
+Twisted reactor or an asyncio event loop. There are three drivers: `asyncio`, `twisted` and `blocking`. The methods of the
+`blocking` driver block the calling thread, so with that driver the coroutines never suspend.
 """
 
 from __future__ import annotations
@@ -22,23 +23,29 @@ from hraft.operating_system.network import socket_error_text
 T = TypeVar("T")
 
 CONNECT_TIMEOUT_SECONDS = 3.0
-#: Well below the node's timeout for idle connections: otherwise a request could be sent on a connection that the node is closing.
+#: How long the client keeps an idle connection for reuse. This is well below the node's own idle timeout, so that the client does
+#: not send a request on a connection that the node is closing.
 IDLE_SECONDS = limits.IDLE_CONNECTION_TIMEOUT_SECONDS / 2
-#: The timeouts of the operating system cannot be infinite, so a longer wait takes several of these.
+#: The longest timeout that is passed to the operating system, which does not accept infinite timeouts. A longer wait is split
+#: into several waits.
 LONGEST_WAIT_SECONDS = 86_400.0
-#: A request with this header takes no idle connection. If a watch did, the next renewal would have to wait for a handshake.
+#: A request with this header always opens a new connection. Watches use it: if a watch occupied the pool's idle connection, the
+#: next lease renewal would have to wait for a handshake.
 OWN_CONNECTION = ("Connection", "close")
 
 
-#: Returns the time of a monotonic clock. It includes the time for which the machine was suspended, as leases do.
-#: Each call of the client reads it a dozen times, and a partial is cheaper than a Python function.
+#: Returns the time of a monotonic clock. The clock keeps counting while the machine is suspended, because leases keep expiring
+#: then. Each client call reads the clock a dozen times, so this is a `partial`, which is cheaper than a Python function.
 monotonic_seconds: Callable[[], float] = (
     time.monotonic if CLOCK_WITH_SLEEP is None else partial(time.clock_gettime, CLOCK_WITH_SLEEP)
 )
 
 
 class NoResponse(ClientError):
-    """A request without a complete response. `has_timed_out` tells a silent node from a lost or refused connection."""
+    """A request did not get a complete response.
+
+    `has_timed_out` is True if the node was unresponsive, and False if the connection was lost or refused.
+    """
 
     def __init__(self, reason: str, has_timed_out: bool = False) -> None:
         super().__init__(reason)
@@ -54,14 +61,17 @@ class ResponseLost(NoResponse):
 
 
 class NoThread(RuntimeError):
-    """The process has too many threads, or the interpreter is ending."""
+    """A thread cannot be started, because the process has too many threads or the interpreter is shutting down."""
 
 
 class Ending(Protocol):
-    """What a driver knows of a `hraft.client.routing.scope.Scope`."""
+    """Lets a driver abort a request when the operation that sent it ends, for example because the client is closed.
+
+    This is the part of `hraft.client.routing.scope.Scope` that drivers use.
+    """
 
     def add(self, stop: Callable[[], object]) -> None:
-        """Call `stop` at the end, in any thread, or now if that is past."""
+        """Call `stop` when the scope ends, or at once if it has already ended. The call can happen in any thread."""
 
     def discard(self, stop: Callable[[], object]) -> None: ...
 
@@ -74,7 +84,8 @@ class _Endless:
 
 
 ENDLESS: Ending = _Endless()
-#: Called when a wait has reached its timeout. Returns for how many seconds it goes on, or 0.
+#: A callback that can extend a wait. The driver calls it when the wait reaches its timeout. It returns the number of seconds to
+#: keep waiting, or 0 to time out.
 Patience: TypeAlias = Callable[[], float]
 
 
@@ -84,7 +95,7 @@ class Latch(Protocol):
     def is_set(self) -> bool: ...
 
     def set(self) -> None:
-        """Set the flag. Those who wait continue later, and never within this call."""
+        """Set the flag. The waiting tasks resume later, never from within this call."""
 
     async def wait(self, timeout_seconds: float) -> None:
         """Wait until the latch is set, but not longer than the timeout."""
@@ -97,30 +108,38 @@ class ResponseStream(Protocol):
     headers: Mapping[str, str]
 
     async def read(self, timeout_seconds: float) -> bytes:
-        """Return the next piece of the body, or b"" at its end. Raises ResponseLost; after that, only call `close`."""
+        """Return the next chunk of the body, or b"" at the end of the body.
+
+        Raises ResponseLost. After that error, only `close` may be called.
+        """
 
     def close(self) -> None:
         """Close the connection if the body was not read to its end. A `read` in progress ends at once."""
 
 
 class Disk(Protocol):
-    """The files of mirrors. The methods block, and raise OSError."""
+    """File access for the caches of mirrors (local copies of keys). The methods block, and raise OSError."""
 
     def read(self, path: str) -> bytes | None:
-        """Return the content of a file, or None if there is none."""
+        """Return the content of a file, or None if the file does not exist."""
 
     def update(self, path: str, change: Callable[[bytes | None], bytes | None]) -> None:
-        """Replace a file atomically by what `change` returns for its content, unless that is None. Other writers wait."""
+        """Replace the content of a file atomically. Other writers of the file wait until this call is done.
+
+        `change` receives the current content (None if there is no file), and returns the new content. If it returns None, the
+        file is left as it is.
+        """
 
 
-#: Runs until it returns. It handles its own errors.
+#: An async function that a driver runs in the background until it returns. The function must handle its own errors.
 BackgroundTask: TypeAlias = Callable[[], Coroutine[Any, Any, None]]
 
 
 class Driver(Protocol):
-    """What the client needs from the program that it runs in."""
+    """The I/O that the client needs from its environment: clocks, background tasks, files and HTTP requests."""
 
-    #: Whether its methods block. Then exceptions of the program, as raised by signal handlers, can arrive between any two steps.
+    #: Whether the driver's methods block the calling thread. If they do, the application's signal handlers can raise an exception
+    #: between any two steps of the client's code.
     is_blocking: bool
     disk: Disk
 
@@ -128,31 +147,46 @@ class Driver(Protocol):
         """Return the time of a monotonic clock."""
 
     def wall_seconds(self) -> float:
-        """Return the time since 1970. Unlike `seconds`, it can be compared after a restart of the machine, and can go back."""
+        """Return the wall-clock time, in seconds since 1970.
+
+        Unlike the result of `seconds`, this time remains comparable after a reboot, but it can jump backwards.
+        """
 
     def random(self) -> float:
-        """Return a random number in [0, 1), which spreads the retries of many clients."""
+        """Return a random number in [0, 1). It is used as jitter, so that many clients do not retry at the same time."""
 
     def latch(self) -> Latch:
         """Return a new latch."""
 
     def start(self, task: BackgroundTask, delay_seconds: float = 0.0) -> None:
-        """Run a coroutine in the background, without waiting for it to begin. `close` stops it. Raises NoThread."""
+        """Schedule a background task, and return without waiting for it to begin. `close` stops the task.
+
+        Raises NoThread if the driver needs a thread for the task and cannot start one.
+        """
 
     def start_callback(self, task: BackgroundTask) -> None:
-        """Run code of the program in a task of the program's own kind. `close` neither stops nor awaits that task."""
+        """Run an application callback in the background, in the kind of task that the application itself uses.
+
+        That is a thread, an asyncio task or a Twisted coroutine. `close` neither stops nor awaits the task.
+        """
 
     def call_from_finalizer(self, function: Callable[[], object]) -> None:
-        """Call a function that does not wait, for the garbage collector, which can run in any thread."""
+        """Call a non-blocking function on behalf of a finalizer, which the garbage collector can run in any thread."""
 
     def shielded(self, work: Callable[[], object], timeout_seconds: float) -> None:
-        """Call a function where no exception of the program can interrupt it. If that is another thread, wait at most so long."""
+        """Call `work` so that no exception from the application, such as one from a signal handler, can interrupt it.
+
+        If the driver uses another thread for this, wait at most `timeout_seconds` for `work` to finish.
+        """
 
     async def in_thread(self, work: Callable[[], T]) -> T:
-        """Return the result of a function that blocks, without blocking an event loop. A cancellation does not stop it."""
+        """Call the blocking function `work` without blocking an event loop, and return its result.
+
+        Cancelling the caller does not stop `work`.
+        """
 
     async def let_others_run(self) -> None:
-        """Let the other tasks or threads that are ready take a step."""
+        """Yield control briefly, so that other tasks or threads that are ready can run."""
 
     async def send(
         self,
@@ -167,18 +201,24 @@ class Driver(Protocol):
         """Send an HTTP request once, and return the response when its headers have arrived.
 
         `url` is percent-encoded and must not be normalized, because keys can contain any bytes. Redirects are not followed.
-        Raises NotSent or ResponseLost, at the latest when the scope ends. `patience` extends the waits in which the node has
-        work to do: for the TLS handshake, and for the response.
+
+        Raises NotSent or ResponseLost if the request fails or times out, or if `scope` ends first.
+
+        `patience` is called at the timeout, and can extend the wait. It applies to the two waits that a busy node can prolong:
+        the TLS handshake, and the wait for the response.
         """
 
     def close_idle_connections(self, url: str | None = None) -> None:
-        """Let the next request to the address of this URL, or to any, open a new connection, and look up its name again."""
+        """Close the idle connections to the address of `url`, or to all addresses if `url` is None.
+
+        The next request then resolves the host name again, and opens a new connection.
+        """
 
     async def close(self) -> None:
         """Stop the background tasks, and close all connections."""
 
 
-#: Reasons that the libraries of the drivers report in different words.
+#: Failure reasons for error messages. Each driver's HTTP library words them differently, so all drivers use these texts.
 CLOSED_BY_NODE = "the node closed the connection"
 ENDED = "the client has ended the request"
 UNKNOWN_HOST = "the name of the host cannot be resolved"
@@ -188,7 +228,7 @@ NOT_HTTP = "the response is not HTTP"
 
 
 def response_timeout(seconds: float) -> str:
-    """Return the reason for a response that has not begun in time."""
+    """Return the error text for a response that did not begin within `seconds`."""
     return f"no response within {seconds:.3g} s"
 
 
@@ -196,7 +236,8 @@ def reason_of(error: BaseException) -> str:
     """Return why a connection has failed, for example "connection refused"."""
     message = str(error)
     if code := getattr(error, "verify_code", 0):  # ssl.SSLCertVerificationError
-        # For a wrong host: "Hostname mismatch, certificate is not valid for 'localhost'."
+        # For a wrong host name, `verify_message` is "Hostname mismatch, certificate is not valid for 'localhost'." Only the part
+        # after the comma is used.
         return CERTIFICATE_ERRORS.get(code) or f"the {error.verify_message.rpartition(', ')[2].rstrip('.')}"  # type: ignore[attr-defined]
     if "(_ssl.c:" in message:
         return explain(message.lower()) or f"TLS error: {message}"
@@ -208,9 +249,9 @@ def reason_of(error: BaseException) -> str:
 
 
 def is_refused_by_tls(error: BaseException) -> bool:
-    """Return whether the node has ended the TLS handshake, for example because a certificate is missing.
+    """Return whether the node rejected the TLS handshake, for example because the client certificate is missing.
 
-    With TLS 1.3 that only shows when the response is read.
+    With TLS 1.3, the client only sees the rejection when it reads the response.
     """
     return is_rejected_handshake(str(error).lower())
 
@@ -226,6 +267,10 @@ def in_asyncio_task() -> bool:
 
 
 def reraise_unless(error: BaseException, words: str) -> None:
-    """Raise an error again unless it has these words of Python's own error. A signal handler can raise one of the same class."""
+    """Re-raise `error` unless its message contains `words`.
+
+    Callers use this to recognize one specific error from Python itself. The exception class is not enough, because a signal
+    handler can raise an exception of the same class, and that exception must reach the application.
+    """
     if words not in str(error):
         raise error

@@ -14,18 +14,20 @@ from hraft.errors import CertificateUnusable
 from hraft.net.pem import PEM_FILE_BYTES, certificates_in, key_in
 from hraft.net.secrets import stamp_of_file
 
-#: The names of the files in error messages.
+#: What error messages call the certificate file, the key file and the CA file.
 LABELS = ("cert", "key", "cacert")
-#: With Debian's OpenSSL 3.0, a handshake can cost a client three times as much with X25519 as with P-256. Python can only offer
-#: one curve or all. Later versions are fast, and their defaults include stronger key exchanges.
+#: Whether the client should offer only the P-256 curve. With Debian's OpenSSL 3.0, a handshake with the default curve, X25519,
+#: can cost the client three times as much. Python can offer either one curve or all of them. Later OpenSSL versions keep their
+#: defaults, which are fast and include stronger key exchanges.
 _HAS_SLOW_DEFAULT_CURVE = ssl.OPENSSL_VERSION.startswith("OpenSSL 3.0.")
 
 
 class TlsFiles:
-    """The certificate files of a client. Renewed files are loaded for the next connection.
+    """The certificate files of a client. When the files change on disk, they are reloaded for the next connection.
 
-    `cacert` has the certificate authorities of the nodes (default: those of the system). `cert` and `key` are the client's own
-    certificate. The defaults come from HRAFT_CACERT, HRAFT_CERT and HRAFT_KEY.
+    `cacert` holds the certificate authorities that verify the nodes (default: the system's authorities). `cert` and `key` are the
+    client's own certificate and private key. An argument that is None is taken from the environment variable HRAFT_CACERT,
+    HRAFT_CERT or HRAFT_KEY.
     """
 
     def __init__(
@@ -46,10 +48,10 @@ class TlsFiles:
             self.context()
 
     def context(self) -> ssl.SSLContext:
-        """Return the context for a new connection. Raises CertificateUnusable.
+        """Return the SSL context for a new connection. Raises CertificateUnusable.
 
-        If renewed files cannot be loaded, this is still the previous context. A certificate and its key are seldom replaced at
-        the same moment.
+        If the files have changed and cannot be loaded, return the previous context. This happens during a certificate renewal,
+        because a certificate and its key are seldom replaced at the same moment.
         """
         has_one_curve = self._has_one_curve
         stamps = (has_one_curve, *(stamp_of_file(path) for path in (self.cacert, self.cert, self.key) if path is not None))
@@ -66,10 +68,16 @@ class TlsFiles:
         return self._loaded[1]
 
     def offers_more_after(self, error: BaseException | None, context: object) -> bool:
-        """Return whether a handshake that has failed with this context should be repeated: a proxy may need another curve."""
+        """Return whether to retry a TLS handshake that failed with `error`, this time offering all elliptic curves.
+
+        `context` is the SSL context of the failed handshake. It may have offered only P-256, and a proxy may need another curve.
+        If the error could have that cause, all future contexts offer every curve.
+        """
         if not isinstance(context, ssl.SSLContext) or isinstance(error, ssl.CertificateError):
             return False
-        if isinstance(error, ConnectionResetError | ssl.SSLEOFError):  # Not all send an alert, but a busy node closes, too.
+        # Some servers reject a curve by closing the connection without a TLS alert. But a busy node also closes connections, so
+        # the curve is not blamed if this context has already completed a handshake.
+        if isinstance(error, ConnectionResetError | ssl.SSLEOFError):
             if context.session_stats()["connect_good"]:
                 return False
         elif not isinstance(error, ssl.SSLError):
@@ -88,9 +96,10 @@ class TlsFiles:
             return _context(authorities, chain, key)
         except (OSError, ValueError) as error:  # ssl.SSLError is an OSError.
             unusable = CertificateUnusable(f"cacert {self.cacert}, cert {self.cert}, key {self.key}: {error}")
-            if find_spec("cryptography") is None:  # An installation of the client alone.
+            if find_spec("cryptography") is None:  # A client-only installation lacks this package.
                 raise unusable from error
-            # Finds the file and the reason, or the certificate of the key after others, but is slow to import.
+            # Try again with `cryptography`, which is slow to import and therefore only used after a failure. `load` either
+            # reports which file is wrong and why, or reorders a chain in which the key's certificate is not the first.
             from cryptography.hazmat.primitives.serialization import Encoding
 
             from hraft.net.certificates import CertificateFiles, load
@@ -110,7 +119,8 @@ def _read(path: str) -> bytes:
 
 def _context(authorities: str, chain: list[str], key: str) -> ssl.SSLContext:
     context = ssl.create_default_context(cadata=authorities or None)
-    # The defaults differ between versions of Python. These accept the same certificates as the nodes and curl.
+    # The default flags differ between Python versions. With these flags, the client accepts the same certificates as the nodes
+    # and curl do.
     context.verify_flags &= ~ssl.VerifyFlags.VERIFY_X509_STRICT
     context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
     if chain:
@@ -121,7 +131,10 @@ def _context(authorities: str, chain: list[str], key: str) -> ssl.SSLContext:
 
 @contextmanager
 def _file(text: str) -> Iterator[str]:
-    """Yield the path of a file with this text, because `ssl` reads certificates only from files. On Linux, it is in memory."""
+    """Yield the path of a temporary file that contains `text`, because `ssl` reads certificates only from files.
+
+    On Linux, the file exists only in memory.
+    """
     if hasattr(os, "memfd_create"):
         with open(os.memfd_create("hraft"), "w") as file:
             file.write(text)

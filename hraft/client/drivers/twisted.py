@@ -64,14 +64,18 @@ from hraft.net.tls_connection import SecuredEndpoint
 T = TypeVar("T")
 
 _log = Logger(namespace="hraft.client.twisted_client")
-#: Idle connections that are kept. With more concurrent calls than this, most of them open a new one.
+#: The most idle connections that the pool keeps for each node. With more concurrent calls than this, most calls open a new
+#: connection.
 _CONNECTIONS_COUNT = 256
-#: A response with this much unread data stops reading from its node.
+#: Backpressure: when a response has buffered more unread data than this, the client pauses reading from its connection.
 _UNREAD_BYTES = 1024 * 1024
 
 
 class _Pool(web.HTTPConnectionPool):
-    """Takes the newest idle connection. With the oldest, all would stay in use, even if one is enough."""
+    """A connection pool that reuses the newest idle connection first.
+
+    Reusing the oldest would rotate through all connections and keep them all open, even when one is enough.
+    """
 
     #: Whether the next request gets a new connection.
     is_bypassed = False
@@ -84,9 +88,9 @@ class _Pool(web.HTTPConnectionPool):
 
 
 def pooled_http_client(reactor: Any, files: TlsFiles) -> tuple[HTTPClient, web.HTTPConnectionPool]:
-    """Return an HTTP client that keeps its connections, and the pool of these. Raises CertificateUnusable."""
+    """Return an HTTP client with persistent connections, and its connection pool. Raises CertificateUnusable."""
     pool = _Pool(reactor, persistent=True)  # type: ignore[no-untyped-call]
-    # Twisted would retry a DELETE by itself if a persistent connection breaks, although it may have been executed.
+    # By default, Twisted retries a DELETE when a persistent connection breaks, although the node may have executed it.
     pool.retryAutomatically = False
     pool.maxPersistentPerHost = _CONNECTIONS_COUNT
     pool.cachedConnectionTimeout = round(IDLE_SECONDS)
@@ -98,8 +102,8 @@ def pooled_http_client(reactor: Any, files: TlsFiles) -> tuple[HTTPClient, web.H
 class EndpointFactory:
     """Creates the TCP or TLS endpoints for the nodes' URLs.
 
-    It reads the certificate files and follows their renewal. Without `cacert`, the system's authorities are used. Raises
-    CertificateUnusable.
+    It reads the certificate files, and reloads them when they change. Without `cacert`, the system's certificate authorities are
+    used. The constructor raises CertificateUnusable if the files cannot be loaded.
     """
 
     def __init__(self, reactor: Any, files: CertificateFiles) -> None:
@@ -122,7 +126,10 @@ class EndpointFactory:
 
 
 class TwistedDriver:
-    """The I/O of the client with a reactor and treq. `seconds` and `chance` replace the clock and the random source in tests."""
+    """The I/O of the client, implemented with a Twisted reactor and treq.
+
+    Tests can pass `seconds` to replace the clock, and `chance` to replace the random source.
+    """
 
     is_blocking = False
     disk: Disk = RealDisk()
@@ -141,13 +148,15 @@ class TwistedDriver:
         self._http_client = http_client
         self._pool = pool
         self._tasks: dict[Deferred[None], None] = {}
-        #: The tasks that have not begun, each with its timer. A key is unique even if a function is started twice.
+        #: The tasks that have not begun yet, each with the timer that will start it. `start` wraps each task in a new `partial`,
+        #: so the keys are distinct even if the same function is started twice.
         self._scheduled: dict[BackgroundTask, IDelayedCall] = {}
-        #: Whether the requests may go to a stub in a test of the program, whose clock may never advance.
+        #: Whether the application has supplied its own HTTP client. That may be a stub in a test whose fake clock never advances,
+        #: so the driver cannot rely on timers firing. See `_run_without_reactor`.
         self.may_have_stub = False
         self._due: deque[Any] = deque()
         self._streams: WeakSet[_ResponseStream] = WeakSet()
-        # The clock of a reactor is the wall clock, unless the program has changed that.
+        # `reactor.seconds` is not used, because it is the wall clock (unless the application has replaced it).
         self.seconds = seconds
         self.random = chance or random.Random().random
 
@@ -171,7 +180,10 @@ class TwistedDriver:
             function()
 
     def _run_without_reactor(self, timer: IDelayedCall) -> None:
-        """With a stub, make a call that is due now. Those that it causes follow after it, so that the stack does not grow."""
+        """Run a zero-delay timer at once if the HTTP client may be a test stub and no reactor is running to fire the timer.
+
+        Timers that the call schedules in turn are queued and run after it returns, so that the stack does not grow.
+        """
         if self.may_have_stub and not getattr(self._reactor, "running", False):
             self._due.append(timer)
             if len(self._due) > 1:
@@ -203,7 +215,8 @@ class TwistedDriver:
         work()
 
     async def in_thread(self, work: Callable[[], T]) -> T:
-        if not getattr(self._reactor, "running", False):  # It would not deliver the result.
+        # A reactor that is not running would never deliver the result from a thread, so do the work here.
+        if not getattr(self._reactor, "running", False):
             return work()
         done: Deferred[T] = Deferred()
 
@@ -213,7 +226,8 @@ class TwistedDriver:
             except Exception:
                 self._reactor.callFromThread(done.errback, Failure())
 
-        # The pool of the reactor may be busy with the work of the program, and drops work during the shutdown.
+        # Use a new thread instead of the reactor's thread pool. The pool may be busy with the application's work, and it drops
+        # work during shutdown.
         threading.Thread(target=run, name="hraft-client").start()
         result: T = await _result_of(done)
         return result
@@ -246,7 +260,8 @@ class TwistedDriver:
             reactor=self._reactor,
         )
 
-        # Some Deferreds of an agent fail with CancelledError when they are cancelled, which the program has not asked for.
+        # `stop` cancels the request when the scope ends. Some Deferreds of an Agent then fail with CancelledError, although the
+        # application has not cancelled anything. `stops` records this case, so that it is raised as ResponseLost.
         def stop() -> None:
             stops.append(True)
             requested.cancel()
@@ -285,7 +300,8 @@ class TwistedDriver:
             connection.abort()
 
     async def close(self) -> None:
-        while self._scheduled:  # A task that is cancelled before its first step would not run its `finally`.
+        # Begin the scheduled tasks before cancelling them. A task that never began would not run its `finally` block.
+        while self._scheduled:
             self._begin(next(iter(self._scheduled)))
         for running in tuple(self._tasks):
             running.cancel()
@@ -293,12 +309,13 @@ class TwistedDriver:
             stream.close()
         if self._pool is not None:
             await _result_of(self._pool.closeCachedConnections())
-            for _ in range(2):  # Closed connections end when the reactor next looks at its sockets, which is between these.
+            # Yield twice, so that the reactor polls its sockets in between. Only then are the connections really closed.
+            for _ in range(2):
                 await self.let_others_run()
 
 
 class _Url(URL):
-    """A URL that treq sends unchanged. It would convert others with `to_uri`, which fails for IPv6 addresses."""
+    """A URL that treq sends unchanged. treq calls `to_uri` on each URL, and the inherited method fails for IPv6 addresses."""
 
     def to_uri(self) -> URL:
         return self
@@ -306,7 +323,10 @@ class _Url(URL):
 
 @implementer(IBodyProducer)
 class _Body:
-    """The body of a request, which is sent together with the headers. That of treq follows in a later turn of the reactor."""
+    """A request body that is sent together with the headers.
+
+    treq's own body producer would send the body in a later reactor iteration.
+    """
 
     def __init__(self, data: bytes) -> None:
         self._data = data
@@ -317,7 +337,7 @@ class _Body:
         return succeed(None)
 
     def stopProducing(self) -> None:
-        """Do nothing: everything is written."""
+        """Do nothing, because `startProducing` has already written the whole body."""
 
     pauseProducing = resumeProducing = stopProducing
 
@@ -325,7 +345,7 @@ class _Body:
 # --- responses --------------------------------------------------------------------------------------
 
 
-#: The node has certainly not received the request.
+#: The errors after which the node has certainly not received the request.
 _NOT_SENT = (
     network.ConnectError,
     network.DNSLookupError,
@@ -341,7 +361,7 @@ def _kind_of(error: BaseException | None) -> type[NoResponse]:
 
 
 def _describe(error: BaseException | None) -> str:
-    """Return the reason in the words of `hraft.client.drivers.interface.reason_of`."""
+    """Return why a request failed, in the same wording that `hraft.client.drivers.interface.reason_of` uses."""
     causes = [failure.value for failure in getattr(error, "reasons", ())]
     if causes:
         return "; ".join(map(_describe, causes))
@@ -422,11 +442,17 @@ class _ResponseStream(Protocol):
 
 
 class TimedOut(Exception):
-    """A Deferred was cancelled after the seconds in the argument. `__cause__` is the error that it failed with then."""
+    """Raised by `with_timeout` after it has cancelled a Deferred that took too long.
+
+    `args[0]` is the number of seconds waited. `__cause__` is the error with which the cancelled Deferred failed.
+    """
 
 
 async def _result_of(awaited: Deferred[Any]) -> Any:
-    """Wait for a Deferred, also in a task of asyncio. Scrapy runs each `async def` of its users in one."""
+    """Wait for a Deferred and return its result, even inside an asyncio task, which cannot await a Deferred directly.
+
+    Scrapy, for example, runs each `async def` of its users in an asyncio task.
+    """
     try:
         return await awaited
     except RuntimeError as error:
@@ -437,9 +463,12 @@ async def _result_of(awaited: Deferred[Any]) -> Any:
 
 
 async def with_timeout(clock: IReactorTime, seconds: float, awaited: Deferred[Any], patience: Patience | None = None) -> Any:
-    """Wait for a Deferred. Raises TimedOut after `seconds`, and CancelledError if the caller is cancelled.
+    """Wait for a Deferred and return its result.
 
-    Unlike `Deferred.addTimeout`, this also works if the Deferred turns its cancellation into another error, as those of an Agent.
+    Raises TimedOut after `seconds`, unless `patience` extends the wait. Raises CancelledError if the caller is cancelled.
+
+    Unlike `Deferred.addTimeout`, this also works if the Deferred turns its cancellation into another error, as the Deferreds of
+    an Agent do.
     """
     has_expired = was_cancelled = False
     timer: IDelayedCall
@@ -469,7 +498,8 @@ async def with_timeout(clock: IReactorTime, seconds: float, awaited: Deferred[An
             raise CancelledError() from error
         raise
     finally:
-        expire = None  # type: ignore[assignment]  # It refers to itself.
+        # Break a reference cycle: the closure `expire` refers to itself.
+        expire = None  # type: ignore[assignment]
         if timer.active():
             timer.cancel()
 

@@ -1,7 +1,8 @@
-"""Finds out where uWSGI allows no background threads.
+"""Detects the situations in which background threads do not work under uWSGI.
 
-uWSGI imports the application, and then forks its workers without the hooks of Python. If another thread waits for the GIL at that
-moment, the worker hangs. Without the option `enable-threads`, a worker also keeps the GIL while it waits for a request.
+There are two. First, uWSGI imports the application, and then forks its workers without running Python's fork hooks. If another
+thread is waiting for the GIL at that moment, the worker hangs. Second, without the option `enable-threads`, a worker holds the
+GIL while it waits for a request, so no other thread can run.
 """
 
 from __future__ import annotations
@@ -14,14 +15,17 @@ from contextvars import ContextVar
 from typing import Any
 from weakref import finalize
 
-#: Whether the present call must do all its work in its own thread.
+#: Whether the current client call must do all its work in the calling thread, without starting another thread.
 are_threads_forbidden = ContextVar("hraft forbids threads", default=False)
 _after_fork_calls: list[Callable[[], None]] = []
 
 
 @contextmanager
 def forbidding_threads(are_forbidden: bool = True) -> Iterator[None]:
-    """Within the block, the client works as in a process that cannot start another thread."""
+    """Make the client behave, within the block, as if the process could not start another thread.
+
+    With `are_forbidden=False`, allow threads within the block, even if an outer block forbids them.
+    """
     token = are_threads_forbidden.set(are_forbidden)
     try:
         yield
@@ -30,19 +34,26 @@ def forbidding_threads(are_forbidden: bool = True) -> Iterator[None]:
 
 
 def _server() -> Any:
-    """Return the module that uWSGI builds into its interpreter, or None. A stub with that name does not count."""
+    """Return uWSGI's built-in `uwsgi` module, or None outside uWSGI. A stub module with that name is ignored."""
     module = sys.modules.get("uwsgi")
     return module if isinstance(getattr(module, "has_threads", None), int) else None
 
 
 def will_fork() -> bool:
-    """Return whether uWSGI forks its workers from this process. Without a master, the process then becomes worker 1."""
+    """Return whether uWSGI will fork its workers from this process.
+
+    If uWSGI runs without a master process, this process itself becomes worker 1 after the forks.
+    """
     server = _server()
     return server is not None and server.worker_id() == 0 and server.masterpid() in (0, os.getpid())
 
 
 def lacks_threads() -> bool:
-    """Return whether threads stop between requests. They go on in a mule, and with an event loop that is written in Python."""
+    """Return whether uWSGI keeps background threads from running between requests.
+
+    Threads do keep running in a mule (a uWSGI process that serves no requests), and under the gevent and asyncio event loops,
+    which are written in Python.
+    """
     server = _server()
     if server is None or server.has_threads or server.mule_id():
         return False
@@ -69,7 +80,7 @@ def _install_hook() -> None:
         if previous is not None:
             previous()
 
-    # uWSGI has only one hook, which the application or `import uwsgidecorators` can replace later.
-    # That frees this function, and its finalizer then wraps the new hook.
+    # uWSGI has only one `post_fork_hook`, and the application or `import uwsgidecorators` may overwrite it later. Overwriting it
+    # frees `hook`, so this finalizer runs and installs a new wrapper around the replacement.
     finalize(hook, _install_hook).atexit = False
     server.post_fork_hook = hook

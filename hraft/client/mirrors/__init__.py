@@ -1,1 +1,1 @@
-"""Live copies of the keys with a prefix, their cache on disk, and typed settings."""
+"""Mirrors: live local copies of all keys with a given prefix, with an optional disk cache and typed settings."""

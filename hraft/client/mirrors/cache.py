@@ -1,13 +1,14 @@
-"""`Cache`: keeps the last good keys of a mirror in a file, which the mirrors of other processes may share.
+"""`Cache`: stores the last valid keys of a mirror in a file, which mirrors in other processes may share.
 
-Revisions order the states of one cluster, and a lower one never replaces a higher one. No clock decides between two clusters, or
-after a cluster was put back to an earlier copy of its directories. There, a state in the file is obsolete if a linearizable read
-that began after the file was seen finds another cluster, or a lower revision.
+Within one cluster, states are ordered by revision, and a state with a lower revision never overwrites a higher one. Revisions
+cannot order the states of two different clusters, or of a cluster whose data directories were restored from an earlier copy.
+Clocks are not used for these cases either. Instead, the mirror first sees the file and then begins a linearizable read. If that
+read finds a different cluster or a lower revision, the state in the file is obsolete and may be overwritten.
 
-A writer locks `PATH.lock` (with `lockf`, or `_locking` on Windows), reads `PATH`, writes and syncs `PATH.new`, and renames that
-to `PATH`. All three files have mode 0600. After a power cut, `PATH` has the old or the new content. The next writer removes a
-`PATH.new` that a killed one has left. Readers take no lock. A writer replaces a file that is damaged, or has another prefix or
-format.
+A writer locks `PATH.lock` (with `lockf`, or `_locking` on Windows), reads `PATH`, writes and syncs `PATH.new`, and renames
+`PATH.new` to `PATH`. All three files have mode 0600. After a power cut, `PATH` has either the old or the new content. If a killed
+writer has left a `PATH.new`, the next writer removes it. Readers take no lock. A writer replaces a file that is damaged, or that
+has another prefix or format.
 """
 
 from __future__ import annotations
@@ -28,9 +29,9 @@ from hraft.client.mirrors.cache_format import Header, UnusableCache
 from hraft.client.results import KeyValue
 from hraft.client.routing.scope import Scope
 
-#: The least time between two writes.
+#: The minimum time between two writes of the cache file.
 PAUSE_SECONDS = 1.0
-#: Without changes, the time of the last confirmation is written so often.
+#: How often the file is rewritten while no key changes, to update the time at which a node last confirmed the keys.
 REFRESH_SECONDS = 30.0
 RETRY_SECONDS = 5.0
 
@@ -39,14 +40,17 @@ Pairs: TypeAlias = dict[str, KeyValue]
 
 
 class Position(NamedTuple):
-    """A revision of a cluster. Nodes of early releases report no cluster."""
+    """A cluster id and a revision of that cluster. `cluster` is None for nodes of early releases, which report no id."""
 
     cluster: str | None
     revision: int
 
 
 class State(Struct, frozen=True):
-    """All keys of a mirror at a position. A node has confirmed them at `confirmed_at`, on the clock of the driver."""
+    """All keys of a mirror at one revision of a cluster.
+
+    `confirmed_at` is the time, on the driver's monotonic clock, when a node confirmed that the keys were current.
+    """
 
     pairs: Pairs
     position: Position
@@ -54,19 +58,20 @@ class State(Struct, frozen=True):
 
 
 def absolute(path: CachePath | None) -> str | None:
-    """Return a path that stays the same if the program changes its directory."""
+    """Return `path` as an absolute path, so that it stays valid if the application changes its working directory."""
     return None if path is None else os.path.abspath(os.fsdecode(path))
 
 
 def name_of(key: bytes, prefix: bytes) -> str:
-    """Return what a mirror calls a key."""
+    """Return the name of a key within a mirror: the key without the prefix, decoded to a string."""
     return key[len(prefix) :].decode("utf-8", "surrogateescape")
 
 
 class Cache:
-    """The file of one mirror. Problems with it are logged, and never raised.
+    """The cache file of one mirror. Problems with the file are logged, and never raised.
 
-    `current` returns the state to keep, if there is one. `locate` reads the present position of the store.
+    `current` returns the state to write to the file, or None if there is none. `locate` asks a node for the current cluster id
+    and revision of the store.
     """
 
     def __init__(
@@ -83,26 +88,30 @@ class Cache:
         self._prefix = prefix
         self._current = current
         self._locate = locate
-        #: What the file had when it was last seen, and when that was.
+        #: The position (cluster and revision) that the file had when it was last read or written, and the time of that access.
         self._seen: tuple[Position, float] | None = None
-        #: A position that the store has left behind, and the cluster that may replace it.
+        #: Set when a read from the store has proved the file obsolete. It holds the file's position, and the id of the cluster
+        #: whose state may overwrite the file.
         self._obsolete: tuple[Position, str | None] | None = None
-        #: The position and the confirmation that need not be written again.
+        #: The position and the `confirmed_at` of the last state that was saved. That state need not be written again.
         self._settled: tuple[Position, float] | None = None
-        #: Why the last write has failed.
+        #: Why the last write failed, or "" if it did not fail.
         self._failure = ""
         self._is_started = False
         self._changed = self._driver.latch()
 
     async def read(self) -> State | str | None:
-        """Return the state in the file, why it cannot be used, or None if there is no file."""
+        """Return the state in the file. If the file is unusable, return the reason as a string. If it is missing, return None."""
         try:
             return await self._driver.in_thread(self._read)
         except (OSError, ValueError, RuntimeError) as error:
             return _reason_of(error)
 
     def note_present(self, present: Position, began_at: float) -> None:
-        """A linearizable read that began at this time has found the store at a position."""
+        """Record that a linearizable read, begun at `began_at`, found the store at the position `present`.
+
+        If the file was seen before that read began, and has another cluster or a higher revision, mark the file as obsolete.
+        """
         if (seen := self._seen) is not None:
             found, seen_at = seen
             if seen_at <= began_at and (present.cluster != found.cluster or present.revision < found.revision):
@@ -113,23 +122,26 @@ class Cache:
         self._changed.set()
 
     def start(self) -> None:
-        """Write in the background until the scope ends."""
+        """Start the background task that keeps the file up to date until the scope ends, unless it is already running."""
         if not self._is_started:
             self._driver.start(self._keep_writing)
             self._is_started = True
 
     async def write(self) -> bool:
-        """Write the current state in a thread, if that is needed. Return whether the file seems to have a later one."""
+        """Write the current state in a thread, unless it is already saved.
+
+        Return True if the file was left alone because it may be newer: it has a higher revision, or is from another cluster.
+        """
         if (state := self._unwritten()) is None:
             return False
         try:
             outcome = await self._driver.in_thread(partial(self._write, state))
-        except RuntimeError as error:  # There are too many threads, or the interpreter is ending.
+        except RuntimeError as error:  # There are too many threads, or the interpreter is shutting down.
             outcome = _reason_of(error)
         return self._report(outcome)
 
     def write_here(self) -> None:
-        """Write the current state in the thread of the caller, if that is needed."""
+        """Write the current state in the calling thread, unless it is already saved."""
         if (state := self._unwritten()) is not None:
             self._report(self._write(state))
 
@@ -137,7 +149,7 @@ class Cache:
         try:
             await self._write_until_end()
         finally:
-            self._is_started = False  # After a cancellation, the mirror starts this again.
+            self._is_started = False  # Lets the mirror call `start` again after this task was cancelled.
 
     async def _write_until_end(self) -> None:
         while self._scope.reason is None:
@@ -160,7 +172,7 @@ class Cache:
     def _report(self, outcome: bool | str) -> bool:
         logged, self._failure = self._failure, outcome if isinstance(outcome, str) else ""
         if self._failure and self._failure != logged:
-            with suppress(Exception):  # A handler of the log may fail, too.
+            with suppress(Exception):  # The application's logging handler may raise an exception, which must not escape either.
                 self._scope.log.write("warning", "cannot write the cache %s: %s", self.path, self._failure)
         return outcome is True
 
@@ -174,11 +186,15 @@ class Cache:
         position, now = Position(header.cluster, header.revision), self._driver.seconds()
         self._seen = position, now
         age_seconds = self._driver.wall_seconds() - header.confirmed_ms / 1000
-        # After the clock has gone back, the keys may have any age.
+        # A negative age means that the wall clock was set back. The real age is then unknown, so treat it as infinite.
         return State(pairs, position, now - age_seconds if age_seconds >= 0 else -math.inf)
 
     def _write(self, state: State) -> bool | str:
-        """Return whether the file seems to have a later state, or why it cannot be written."""
+        """Write `state` to the file, unless the file may be newer: it has a higher revision, or is from another cluster.
+
+        Return True if the file was left alone for that reason, and False if the file is now up to date. If writing fails, return
+        the reason as a string.
+        """
         lines, is_refused = cache_format.encode_pairs(state.pairs.values()), False
         position = state.position
 
@@ -195,7 +211,8 @@ class Cache:
             if self._obsolete == (found, header.cluster):
                 return cache_format.join(header, lines)
             if old.cluster == header.cluster and old_lines == lines:
-                # Mirrors that began at different times know the same keys by different revisions.
+                # The file already has the same keys. Mirrors that started at different times can hold the same keys under
+                # different revisions, so keep the higher revision.
                 latest_ms = max(confirmed_ms, old.confirmed_ms) if old.confirmed_ms <= now_ms else confirmed_ms
                 header = replace(header, revision=max(old.revision, header.revision), confirmed_ms=latest_ms)
             elif old.cluster != header.cluster or old.revision > header.revision:

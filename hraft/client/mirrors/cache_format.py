@@ -1,4 +1,4 @@
-"""The content of the file of `mirror(cache=...)`. docs/disk-format.md describes it."""
+"""Encodes and decodes the cache file of `mirror(cache=...)`. docs/disk-format.md describes the format."""
 
 from __future__ import annotations
 
@@ -23,7 +23,11 @@ class _AnyHeader(Struct, frozen=True):
 
 
 class Header(_AnyHeader, frozen=True):
-    """The first line. The keys were the state of `cluster` at `revision`, and at `confirmed_ms` of the wall clock."""
+    """The first line of a cache file.
+
+    The keys in the file are the state of `cluster` at `revision`. They were last confirmed to be current at `confirmed_ms`, in
+    milliseconds since 1970.
+    """
 
     prefix: bytes
     cluster: str | None
@@ -37,12 +41,12 @@ _DAMAGED = "it is damaged"
 
 
 def encode_pairs(pairs: Iterable[KeyValue]) -> bytes:
-    """Return the lines of some keys. The same keys always give the same bytes."""
+    """Encode key-value pairs as JSON lines, sorted by key, so that the same pairs always give the same bytes."""
     return _ENCODER.encode_lines(sorted(pairs, key=attrgetter("key")))
 
 
 def decode_pairs(lines: bytes) -> list[KeyValue]:
-    """Return the keys of some lines. Raises UnusableCache."""
+    """Decode the result of `encode_pairs`. Raises UnusableCache."""
     try:
         return _PAIR.decode_lines(lines)
     except (msgspec.DecodeError, ValueError):
@@ -50,13 +54,16 @@ def decode_pairs(lines: bytes) -> list[KeyValue]:
 
 
 def join(header: Header, lines: bytes) -> bytes:
-    """Return a file with the lines of some keys."""
+    """Return the content of a cache file: the header, the `lines` from `encode_pairs`, and a checksum line."""
     content = _ENCODER.encode(header) + b"\n" + lines
     return content + _last_line(content)
 
 
 def split(content: bytes, prefix: bytes) -> tuple[Header, bytes]:
-    """Return the header of a file and the lines of its keys. Raises UnusableCache."""
+    """Verify the content of a cache file, and return its header and its encoded key-value lines.
+
+    Raises UnusableCache if the file is damaged, has another format, or was written for a prefix other than `prefix`.
+    """
     first, _, rest = content.partition(b"\n")
     size_bytes = len(_last_line(b""))
     try:

@@ -14,14 +14,18 @@ from hraft.client.results import Change, Event
 from hraft.client.routing.callbacks import call_back, finish_callback
 from hraft.client.routing.scope import Scope
 
-#: When so much has arrived while changes are waiting, they become one. So a callback that hangs does not use up the memory.
+#: When more than this many bytes of changes arrive while the queue is not empty, the queued changes are merged into one. This
+#: keeps a callback that hangs from exhausting the memory.
 WAITING_BYTES = 32 * 1024 * 1024
 #: Estimated memory of an event without its key and value.
 _EVENT_BYTES = 512
 
 
 def merged(events: Iterable[Event]) -> list[Event]:
-    """Return one event for each key that these events have changed in the end."""
+    """Merge a sequence of events into one event for each key, which describes the net change of that key.
+
+    Keys whose record is the same at the end as at the start are left out.
+    """
     last: dict[bytes, Event] = {}
     for event in events:
         last[event.key] = replace(event, previous=last[event.key].previous) if event.key in last else event
@@ -29,7 +33,10 @@ def merged(events: Iterable[Event]) -> list[Event]:
 
 
 class ChangeQueue:
-    """Calls `callback` with each change, in order and one at a time, until the scope ends. `name` is for the log."""
+    """Calls `callback` with each change, in order and one at a time, until the scope ends.
+
+    `name` identifies the callback in log messages.
+    """
 
     def __init__(self, scope: Scope, callback: Callable[[Change], object] | None, name: str) -> None:
         self._scope = scope
@@ -55,14 +62,14 @@ class ChangeQueue:
                 self._waiting.append(Change(revision, tuple(events)))
 
     def deliver(self) -> None:
-        """Begin to call the callback with the waiting changes."""
+        """Start a background task that passes the queued changes to the callback, unless one is already running."""
         with self._guard:
             if self._is_delivering or not self._waiting:
                 return
             self._is_delivering = True
         try:
             self._scope.driver.start_callback(self._deliver)
-        except NoThread:  # The next call tries again.
+        except NoThread:  # The changes stay queued, and the next `deliver` tries again.
             self._is_delivering = False
             raise
 
@@ -78,6 +85,6 @@ class ChangeQueue:
                 result = call_back(self._scope, partial(callback, change), self._name)
                 if isinstance(result, Awaitable):
                     await finish_callback(self._scope, result, self._name)
-            except BaseException:  # The next change starts a new task.
+            except BaseException:  # This task is ending, for example by cancellation. Let the next change start a new task.
                 self._is_delivering = False
                 raise

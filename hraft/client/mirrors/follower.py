@@ -1,10 +1,11 @@
-"""`Follower`: keeps a copy of all keys with a prefix current. Each mirror has one.
+"""`Follower`: keeps a local copy of all keys with a prefix up to date. Each mirror has one follower.
 
-It reads the keys at one revision, and watches them from there. Whatever happens to the nodes later, it keeps its copy and tries
-again. A revision alone does not identify a state: a node may have been put back to an earlier copy of its directory. So after
-each lost connection, the copy is compared with the keys of its revision.
+The follower reads all keys at one revision, and then watches for changes from that revision on. If the nodes fail later, it keeps
+its copy and retries. A revision alone does not identify a state, because a node's data directory may have been restored from an
+earlier copy. So after each lost connection, the follower reads the keys at the revision of its copy, and compares the two.
 
-It can also begin with the keys of a parent process or of a cache. They are shown until the first reading replaces them.
+A follower can also start with keys that it inherits from a parent process or loads from a cache file. The application sees those
+keys until the first read from a node replaces them.
 """
 
 from __future__ import annotations
@@ -40,22 +41,28 @@ from hraft.client.wire.messages import Request, error_from
 if TYPE_CHECKING:
     from typing_extensions import Self
 
-#: The pause after the cluster has refused a mirror, which only an operator can change, and after an unexpected error.
+#: The pause before a mirror retries after an unexpected error, or after the cluster has refused its request. Only an operator can
+#: fix a refusal, so the pause is long.
 MIRROR_REFUSED_SECONDS = 10.0
-#: A mirror with a cache waits at most so long for a node before it begins without one.
+#: At startup, a mirror with a cache file waits at most this long for a node. Then it starts with the cached keys.
 CACHE_START_SECONDS = 3.0
-#: How long a write of the cache waits for a change of the copy to end. A validator may close its mirror in the middle of one.
+#: How long a cache write waits for the lock that is held while the mirror's keys are updated. The timeout prevents a deadlock: a
+#: model's validator runs under that lock and may close its mirror, which writes the cache.
 _GUARD_SECONDS = 2.0
-#: How long `close` of a blocking mirror waits for the disk.
+#: How long `close` of a blocking mirror waits for the final write of the cache file.
 _LAST_WRITE_SECONDS = 10.0
-#: A watch that connects within this time after a reading continues the reading without a comparison. No node restarts so fast.
+#: When a watch connects, the mirror normally compares its keys with the store, in case the node was restarted with older data. It
+#: skips the comparison if the watch first connects within this time after the keys were read, because no node restarts so fast.
 _CONTINUED_SECONDS = 0.2
-#: The limit is longer if no attempt of the client has failed since the reading, because TLS on a busy machine makes a watch slow.
-#: A restart nearly always causes a failed attempt. The exceptions are a paused client and a proxy that holds the connection.
+#: Replaces `_CONTINUED_SECONDS` if none of the client's requests has failed since the keys were read. It is longer because TLS on
+#: a busy machine makes a watch slow to connect. A node restart nearly always makes a request fail. The exceptions are a paused
+#: client, and a proxy that holds the connection open.
 _CONTINUED_WITHOUT_FAILURE_SECONDS = 5.0
-#: The pause after a cancellation. An event loop that is ending cancels all tasks, and must not get a new one.
+#: The delay before a mirror restarts its background task after a cancellation. An event loop that is shutting down cancels all
+#: tasks, and the delay keeps it from getting a new task.
 _RESTART_SECONDS = 1.0
-#: With more keys than this, `sync` first asks whether it has to read them.
+#: If a mirror has more keys than this, `sync` first fetches the store's revision, and only reads the keys if the mirror is not up
+#: to date.
 _FEW_KEYS_COUNT = 100
 NOT_BEGUN = "the mirror is empty before it begins: use it within `async with client.mirror(...) as ...:`"
 
@@ -63,7 +70,11 @@ OnChange: TypeAlias = Callable[[Change], object]
 
 
 class _Reading(Struct, frozen=True):
-    """All keys at a revision. `serial` orders readings by their beginning, when the copy had `known_revision`."""
+    """The result of reading all keys with the prefix at one revision.
+
+    `serial` numbers the reads in the order in which they began. `known_revision` is the revision that the mirror's copy had when
+    this read began.
+    """
 
     pairs: Pairs
     revision: int
@@ -74,7 +85,11 @@ class _Reading(Struct, frozen=True):
 
 
 class Follower:
-    """The copy of a plain mirror. A subclass can show something else to the program."""
+    """Holds the local copy of a mirror's keys, and keeps it up to date.
+
+    A plain mirror exposes the copy directly. A subclass can override `_show` and the related hooks to give the application
+    something else, such as a validated model instance.
+    """
 
     def __init__(
         self,
@@ -84,8 +99,10 @@ class Follower:
         start_timeout_seconds: float,
         cache: str | None = None,
     ) -> None:
-        import_module("logging")  # Otherwise the program would not learn why its content is old.
-        #: A program may start before its cluster does.
+        # The client only logs if `logging` has been imported. Import it, so that the application gets the warnings that explain
+        # why the mirror's content is stale.
+        import_module("logging")
+        #: The mirror's calls keep retrying while connections are refused, because an application may start before its cluster.
         self.scope = client.scope.child(refused_seconds=inf)
         self._client = client.within(self.scope)
         self.caller = client.caller
@@ -94,9 +111,11 @@ class Follower:
         self.display_prefix = self._prefix.decode("utf-8", "backslashreplace")
         self.start_timeout_seconds = start_timeout_seconds
         self._changes = ChangeQueue(self.scope, on_change, f"on_change of the mirror of {self.display_prefix!r}")
-        #: Whether its work has an effect even if the program never reads it.
+        #: `is_noticed` is whether the mirror has an effect even if the application never reads it: it calls `on_change`, or it
+        #: writes a cache file.
         self.has_callback, self.is_noticed = on_change is not None, on_change is not None or cache is not None
-        #: None before the start. A revision that changes several keys replaces it, so that no reader sees half of them.
+        #: The local copy of the keys, or None before the mirror has started. A revision that changes several keys replaces the
+        #: whole dict, so that no reader sees only some of the changes.
         self.pairs: Pairs | None = None
         self._revision = 0
         self._cluster: str | None = None
@@ -104,20 +123,24 @@ class Follower:
         self._last_serial = 0
         self._confirmed_at = float("-inf")
         self._watch: WatchStream | None = None
-        #: The tasks that were started to follow. Only the first one does.
+        #: One token for each background task that has begun to run `_keep_following`. Only the first task follows the changes.
+        #: The others exit at once.
         self.followers: list[object] = []
-        #: Set when a first reading in the background has ended, and why the cluster has refused it.
+        #: Set when the first background attempt to load the keys has ended, whether it succeeded or was refused.
         self.attempted = self._driver.latch()
+        #: The error with which the cluster has refused the mirror's request, if any.
         self.refusal: ClientError | None = None
-        #: `sync` changes the copy in another thread. Nothing is awaited while this is held, and no signal handler runs.
+        #: Protects the copy of the keys, which `sync` changes from another thread. While this lock is held, nothing is awaited
+        #: and no signal handler runs.
         self._guard = Lock()
         self.cache = None if cache is None else Cache(self.scope, cache, self._prefix, self._state_for_cache, self._locate)
-        #: Set when it is known whether the mirror begins with its cache.
+        #: Set once the mirror has decided whether to start with the keys from its cache file.
         self.cache_tried = self._driver.latch()
-        #: The state in the cache, until then.
+        #: The state that was read from the cache file. It is kept only until `cache_tried` is set.
         self._cached: State | None = None
         self._is_cache_missing = self.has_inherited = False
-        #: Whether the inherited keys are from a parent that did not follow changes, so that the cache may be newer.
+        #: Whether the keys were inherited from a parent process that did not follow changes. The cache file may then be newer
+        #: than those keys.
         self.has_old_content = False
 
     def __repr__(self) -> str:
@@ -125,40 +148,43 @@ class Follower:
 
     @property
     def age_seconds(self) -> float:
-        """The time since a node has confirmed that the mirror is current. Without changes, that happens every 15 s."""
+        """The seconds since a node last confirmed that the mirror is current. Without changes, a node confirms it every 15 s."""
         return self._driver.seconds() - self.last_confirmed_at
 
     @property
     def revision(self) -> int:
-        """The revision of the content that the program sees. It has every write to the prefix up to this one."""
+        """The revision of the mirror's content. The content includes every write to the prefix up to this revision."""
         if self.pairs is None:
             raise RuntimeError(NOT_BEGUN)
         return self._revision
 
     async def begin(self) -> None:
-        """Get the first content, and follow the changes from there."""
+        """Load the initial content, and start following the changes in the background."""
         await self.load(self._driver.seconds() + self.start_timeout_seconds)
         self.check_start()
         self.start()
 
     async def load(self, deadline: float) -> None:
-        """Read all keys once. A mirror without content can take them from its cache instead."""
+        """Read all keys once. If the mirror has no content yet and no node responds, it may load its cache file instead."""
         if not await self._begin_with_cache():
             await self._read_or_find_cache(deadline)
         self._show_all()
 
     async def end(self) -> None:
-        """Like `close`, without blocking an event loop for the cache."""
+        """Close the mirror like `close`, but write the cache file without blocking the event loop."""
         if (cache := self._stop()) is not None:
             await cache.write()
 
     def close(self) -> None:
-        """Stop following the changes. The content remains."""
+        """Stop following the changes. The last content remains readable."""
         if (cache := self._stop()) is not None:
             self._driver.shielded(cache.write_here, _LAST_WRITE_SECONDS)
 
     def _stop(self) -> Cache | None:
-        """Stop all work in the background. The first time, return the cache, which may lack the last changes."""
+        """Stop all background work, and return the cache if it needs a final write, or else None.
+
+        The cache file may lack the latest changes. Only the first call returns the cache, so it is written only once.
+        """
         self.scope.end(RELEASED)
         return self.cache if self._client.last_steps.pop(self.cache, None) else None
 
@@ -168,47 +194,57 @@ class Follower:
     # --- for subclasses --------------------------------------------------------------------------
 
     def _show(self, state: State, events: list[Event], is_behind: bool) -> tuple[int, list[Event]]:
-        """Called with each new state, and how it differs from the last one. Return a revision and its events for `on_change`.
+        """Present a new state to the application. Return a revision and its events to pass to `on_change`.
 
-        `is_behind` says that another message has arrived already. The next change may modify `state.pairs`.
+        This hook is called for each new state. `events` are the differences from the previous state. `is_behind` is True if the
+        watch has already received a further message, so a subclass may postpone its work. The next change may modify
+        `state.pairs` in place.
         """
         return state.position.revision, events
 
     def _show_all(self) -> None:
-        """Show the states that `_show` has put off."""
+        """Present to the application any states that a subclass's `_show` has postponed."""
 
     def _adopt(self, state: State) -> str | None:
-        """Called with the state of the cache. Show it, or return why the program cannot begin with it."""
+        """Present the state from the cache file to the application, and return None.
+
+        A subclass that cannot start with this state returns the reason instead.
+        """
         return None
 
     def good_state(self) -> State | None:
-        """Return a copy of the state that the program sees."""
+        """Return a copy of the state that the application sees, or None if the mirror has no content yet."""
         pairs = self.pairs
         return None if pairs is None else State(pairs.copy(), Position(self._cluster, self._revision), self.last_confirmed_at)
 
     def _report(self) -> None:
-        """Called after `_show`, when code of the program may run: a handler of the log may read the mirror, too."""
+        """Start delivering the queued changes to `on_change`. A subclass also writes its log messages here.
+
+        This hook runs after `_show`, once `_guard` is released, so application code may run. That includes logging handlers,
+        which may read the mirror.
+        """
         self._changes.deliver()
 
     def inherit(self, parent: Self) -> None:
-        """After a fork, begin with what the mirror of the parent shows.
+        """After a fork, start with the content of the same mirror in the parent process.
 
-        A thread of the parent may have stopped anywhere, even with the guard. So the keys may be ahead of their revision.
+        The fork may have interrupted a thread of the parent anywhere, even while it held `_guard`. So the inherited keys may be
+        newer than the inherited revision.
         """
         if (state := parent.good_state()) is not None:
             self._begin_with(replace(state, confirmed_at=parent.last_confirmed_at))
             self.has_inherited = True
 
     def begin_empty(self) -> None:
-        """Begin without keys, and without asking a node."""
+        """Start with an empty set of keys, without contacting a node."""
         self._take(_Reading({}, 0, None, self._driver.seconds(), 0, 0))
 
     def check_start(self) -> None:
-        """Raise an exception if the program cannot begin with the present state."""
+        """Raise an exception if the application cannot start with the current state. Subclasses override this."""
 
     @property
     def content(self) -> Pairs:
-        """The keys by their names. The next change may modify the result."""
+        """The records by key name, without the prefix. This is not a copy: the next change may modify the dict."""
         if self.pairs is None:
             raise RuntimeError(NOT_BEGUN)
         return self.pairs
@@ -216,7 +252,8 @@ class Follower:
     def sorted_content(self) -> Pairs:
         """Return a copy of the content in the byte order of its keys, so that the order is the same in each process.
 
-        `content` has new keys at its end, because sorting them into place would make each change slow in a large mirror.
+        `content` itself is not kept sorted: new keys are appended, because inserting them in order would make each change slow in
+        a large mirror.
         """
         pairs = self.content.copy()
         keys = list(map(attrgetter("key"), pairs.values()))
@@ -226,8 +263,8 @@ class Follower:
 
     @property
     def last_confirmed_at(self) -> float:
-        """When a node has last confirmed that the copy is current."""
-        watch = self._watch  # Another thread may replace it.
+        """The time, on the driver's monotonic clock, when a node last confirmed that the copy is current."""
+        watch = self._watch  # Read it only once, because another thread may replace it.
         return max(self._confirmed_at, float("-inf") if watch is None else watch.confirmed_at)
 
     @property
@@ -236,14 +273,19 @@ class Follower:
         return self._last_serial > 0
 
     def is_cut_off(self, seconds: float) -> bool:
-        """Return whether the mirror has looked for a node in vain for so long."""
+        """Return whether the mirror's watch has been failing to reach any node for more than `seconds`."""
         since = None if (watch := self._watch) is None else watch.disconnected_since
         return since is not None and self._driver.seconds() - since > seconds and self.caller.last_error is not None
 
     # --- the cache -------------------------------------------------------------------------------
 
     async def _begin_with_cache(self, has_waited: bool = False) -> bool:
-        """If the cache has keys, take those of a node that responds soon, or else these. Return whether there are keys now."""
+        """Load the initial keys from a node that responds quickly, or else from the cache file.
+
+        Return whether this gave the mirror its initial keys. The result is False, and no node is asked, if there is no cache file
+        or the mirror already has keys. `has_waited` means that the caller has already waited for a node, so the cache file is
+        used at once.
+        """
         if self.cache is not None and self.has_old_content:
             self.has_old_content = False
             await self._take_newer_cache(self.cache)
@@ -270,7 +312,7 @@ class Follower:
         finally:
             self._cached = None
             self.cache_tried.set()
-        # Only now, because a handler of the log may read the mirror.
+        # Log only after `cache_tried` is set, because a logging handler may read the mirror, and that read would wait for it.
         prefix, path = self.display_prefix, self.cache.path
         if problem is not None:
             self.scope.log.write("warning", "the mirror of %r ignores the cache %s: %s", prefix, path, problem)
@@ -280,14 +322,18 @@ class Follower:
         return self.pairs is not None
 
     async def _take_newer_cache(self, cache: Cache) -> None:
-        """Replace the inherited keys by those of the cache if other workers have written a later revision there."""
+        """Replace the keys inherited from the parent process if other workers have written a later revision to the cache."""
         found = await cache.read()
         if isinstance(found, State) and found.position.cluster == self._cluster and found.position.revision > self._revision:
             # The serial number 0 means that the keys are not from a node.
             self._take(_Reading(found.pairs, found.position.revision, self._cluster, found.confirmed_at, 0, self._revision))
 
     async def _read_or_find_cache(self, deadline: float) -> None:
-        """Take the keys of a node. A mirror without keys begins with its cache if another process writes that meanwhile."""
+        """Read the keys from a node, and replace the copy with them.
+
+        If the mirror has no keys and its cache file was missing, poll for that file while waiting for a node. If another process
+        writes the file in the meantime, start with the cached keys instead.
+        """
         if self._is_cache_missing and self.cache is not None and self.pairs is None:
             scope = self.scope.child()
             try:
@@ -321,7 +367,7 @@ class Follower:
     # --- reading ---------------------------------------------------------------------------------
 
     async def sync(self, deadline: float) -> None:
-        """Return when the copy has every write that was acknowledged before."""
+        """Wait until the copy contains every write that was acknowledged before this call."""
         known_revision, is_current = self._revision, False
         if len(self.content) > _FEW_KEYS_COUNT and self.has_read:
             cluster, revision = await self._locate(deadline)
@@ -332,7 +378,7 @@ class Follower:
         self._show_all()
 
     async def _locate(self, deadline: float | None = None) -> Position:
-        """Return the present position of the store."""
+        """Ask a node for the current cluster id and revision of the store."""
         until = self.caller.deadline(CACHE_START_SECONDS) if deadline is None else deadline
         page, cluster = await self._page(
             [("count_only", None)], until, None, self.scope.child(refused_seconds=CLIENT_REFUSED_SECONDS)
@@ -361,7 +407,10 @@ class Follower:
     async def _page(
         self, query: list[Pair], deadline: float, revision: int | None, scope: Scope | None
     ) -> tuple[Page, str | None]:
-        """Return a page and its cluster. A node of hraft 0.2 returns the latest keys in place of those at `revision`."""
+        """Read one page of keys, and return it with the id of the cluster that sent it.
+
+        A node of hraft 0.2 rejects the `revision` parameter. The request is then retried without it, and returns the latest keys.
+        """
         earlier: list[Pair] = [] if revision is None else [("revision", str(revision))]
         request = Request("GET", "/v1/kv", query_of([*prefix_query(self._prefix), *query, *earlier]))
         response = await self.caller.call(request, deadline, scope=scope or self.scope)
@@ -378,7 +427,11 @@ class Follower:
     # --- following -------------------------------------------------------------------------------
 
     def start(self, delay_seconds: float = 0.0) -> None:
-        """Follow the changes in the background, after a first reading if there was none. A second call can be earlier."""
+        """Start a background task that follows the changes. It first reads all keys, if they have not been read yet.
+
+        The task begins after `delay_seconds`. During that delay, a second call with a shorter delay makes the mirror start
+        sooner.
+        """
         self.scope.add(self.attempted.set)
         self.scope.add(self.cache_tried.set)
         if not self.followers and self.scope.reason is None:
@@ -389,11 +442,16 @@ class Follower:
 
     @property
     def _survived_errors(self) -> tuple[type[BaseException], ...]:
-        # In a thread, only a validator or a handler of the log raises SystemExit. In an event loop, a signal handler may.
+        # These are the exceptions that a background task logs and survives. In a background thread they include SystemExit, which
+        # can only come from a validator or a logging handler there. In an event loop, SystemExit may come from a signal handler,
+        # so it must propagate.
         return (Exception, SystemExit) if self._driver.is_blocking else (Exception,)
 
     async def _keep_following(self) -> None:
-        """Follow until the mirror is closed. If the program cancels all tasks, or ends its event loop, start again."""
+        """Follow the changes until the mirror is closed.
+
+        If this task is cancelled, because the application cancels all tasks or ends its event loop, schedule a new task.
+        """
         self.followers.append(own := object())
         if self.followers[0] is not own:
             return
@@ -408,14 +466,15 @@ class Follower:
             raise
 
     async def _follow_despite_errors(self) -> None:
-        """After an unexpected error, begin again with all keys."""
+        """Follow the changes. After an unexpected error, log it, pause, and start over by reading all keys."""
         survived = self._survived_errors
         must_read = not self.has_read
         while self.scope.reason is None:
             try:
                 await self._follow(must_read)
             except survived:
-                if self.scope.reason is not None:  # Twisted's CancelledError is an Exception.
+                # The mirror was closed. Under Twisted, the resulting CancelledError is caught here, because it is an Exception.
+                if self.scope.reason is not None:
                     return
                 with suppress(*survived):
                     self.scope.log.write("exception", "the mirror of %r has failed, and begins again", self.display_prefix)
@@ -429,7 +488,7 @@ class Follower:
                 if must_read:
                     if self.cache_tried.is_set() or not await self._begin_with_cache() or not self.has_read:
                         await self._read_or_find_cache(inf)
-                    if not self.has_read:  # It has found the cache.
+                    if not self.has_read:  # The keys came from the cache file, so keep trying to read from a node.
                         continue
                     must_read = False
                     read_at, failures_count = self._driver.seconds(), self.caller.failed_attempts_count
@@ -452,9 +511,10 @@ class Follower:
                 await self.scope.pause(MIRROR_REFUSED_SECONDS)
 
     async def _watch_changes(self, read_at: float, failures_count: int) -> None:
-        """Apply changes until the watch ends.
+        """Open a watch, and apply its changes until it ends.
 
-        `read_at` is the time of the last reading, and `failures_count` is the client's number of failed attempts at that time.
+        `read_at` is when the keys were last read, and `failures_count` is the client's number of failed attempts at that time.
+        They decide whether the copy must be compared with the store when the watch first connects.
         """
 
         async def compare() -> None:
@@ -475,7 +535,7 @@ class Follower:
             self._confirmed_at = max(self._confirmed_at, watch.confirmed_at)
 
     async def _compare(self, watch: WatchStream) -> None:
-        """Raise Refused unless the store had the content of the copy at its revision."""
+        """Check that the store's keys at the revision of the local copy are equal to the copy. Raises Refused if not."""
         with self._guard:
             if watch is self._watch:
                 self._revision = max(self._revision, watch.revision or 0)
@@ -486,7 +546,7 @@ class Follower:
     # --- changing the copy -----------------------------------------------------------------------
 
     def _take(self, reading: _Reading) -> None:
-        """Replace the copy, unless it is newer than the reading. Raises Closed."""
+        """Replace the local copy with the keys in `reading`, unless the copy is newer. Raises Closed if the mirror is closed."""
         abandoned = None
         with self._guard:
             self.scope.check()  # The response may have arrived just before `close`.
@@ -509,7 +569,9 @@ class Follower:
             self._changes.add(revision, [] if is_first else events)
             if self.cache is not None and self.has_read:
                 self.cache.note_present(position, reading.began_at)
-        self.attempted.set()  # Before the report: a handler of the log that reads the mirror would wait for its own thread.
+        # Set this latch before anything is logged. A logging handler may read the mirror, and that read would wait for the latch
+        # in the very thread that has to set it.
+        self.attempted.set()
         if abandoned is not None:
             abandoned.close()
         if is_other_cluster:
@@ -536,7 +598,8 @@ class Follower:
             events = []
             for event in change.events:
                 known = pairs.get(self._name(event.key))
-                # The later pages of a node of hraft 0.2 are ahead of the first.
+                # Skip an event that the copy already reflects. A node of hraft 0.2 returns each page at its latest revision, so
+                # keys from later pages can be newer than the revision of the copy.
                 if event.record is not None if known is None else known.mod_revision < event.mod_revision:
                     events.append(replace(event, previous=known))
             if len(events) > 1:
@@ -564,11 +627,11 @@ async def _end_when_written(scope: Scope, cache: Cache) -> None:
 
 
 def difference(old: Pairs, new: Pairs, revision: int) -> list[Event]:
-    """Return the events that lead from some keys to those of a revision."""
+    """Return the events that turn the keys `old` into the keys `new`. `revision` is the revision of `new`."""
     puts = [Event("put", pair.key, pair.mod_revision, pair, old.get(name)) for name, pair in new.items() if pair != old.get(name)]
     return puts + [Event("delete", pair.key, revision, None, pair) for name, pair in old.items() if name not in new]
 
 
 def _is_other_history(error: Refused) -> bool:
-    """Return whether the store no longer has a revision, or never had it."""
+    """Return whether `error` means that the requested revision has been compacted, or never existed in this store."""
     return isinstance(error, Compacted) or error.code == "bad_revision"

@@ -1,4 +1,4 @@
-"""`Mirror` and `TypedMirror`: all keys with a prefix in the memory of the program, as a mapping or as an instance of a model."""
+"""`Mirror` and `TypedMirror`: a live in-memory copy of all keys with a prefix, as a mapping or as a model instance."""
 
 from __future__ import annotations
 
@@ -19,7 +19,11 @@ F = TypeVar("F", bound=Follower)
 
 
 class FollowerSlot(Generic[F]):
-    """The present follower of one mirror. A fork or the pytest plugin replaces the follower, and the program's object stays."""
+    """Holds the current `Follower` of a mirror, which is the object that keeps the mirror's keys up to date.
+
+    The follower is replaced after a fork, and by the pytest plugin. Thanks to this indirection, the application can keep using
+    the same mirror object.
+    """
 
     def __init__(self, create: Callable[[], F]) -> None:
         self._create = create
@@ -32,18 +36,24 @@ class FollowerSlot(Generic[F]):
         )
 
     def renew(self) -> F:
-        """Replace the follower by one that has not begun. Unless the program can notice it, it ends with the last reference."""
+        """Replace the follower with a new one that has not started yet, and return it.
+
+        A follower without an `on_change` callback or a cache file stops when this slot is garbage collected.
+        """
         follower = self.follower = self._create()
         if not follower.is_noticed:
             follower.scope.end_with(self)
         return follower
 
     def begun(self) -> F:
-        """Return the follower for a read."""
+        """Return the follower to read the content from. A subclass may first wait for the content to load."""
         return self.follower
 
     def keep_alive(self) -> None:
-        """Let the client refer to this slot, if the program can notice the mirror without a reference."""
+        """Make the client hold a reference to this slot, if the mirror has an `on_change` callback or a cache file.
+
+        Such a mirror has effects even if it is never read, so it must keep running after the application drops its reference.
+        """
         if self.follower.is_noticed:
             self.follower.scope.add(lambda: self)
 
@@ -59,15 +69,15 @@ class _Client(Protocol):
 
 
 class MirrorHandle(Generic[F]):
-    """What all mirrors have."""
+    """The base class of all mirrors."""
 
     _slot: FollowerSlot[F]
 
     @property
     def revision(self) -> int:
-        """The revision of the content that the program sees. It has every write to the prefix up to this one.
+        """The revision of the mirror's content. The content includes every write to the prefix up to this revision.
 
-        With a model, it stays behind while the store does not fit the model.
+        In a mirror with a model, the revision does not advance while the keys in the store fail validation.
         """
         return self._slot.begun().revision
 
@@ -76,7 +86,7 @@ class MirrorHandle(Generic[F]):
 
 
 class KeysHandle(MirrorHandle[Follower], Mapping[str, KeyValue]):
-    """The reads of a mirror without a model."""
+    """The read methods of a mirror without a model: a mapping from key names to records."""
 
     __hash__ = object.__hash__
 
@@ -103,38 +113,40 @@ class KeysHandle(MirrorHandle[Follower], Mapping[str, KeyValue]):
 
 
 class SettingsHandle(MirrorHandle[TypedFollower[T]]):
-    """The reads of a mirror with a model."""
+    """The read-only properties of a mirror with a model."""
 
     @property
     def value(self) -> T:
-        """The last state of the store that fits the model. Each change replaces it: keep it in a variable to use one state.
+        """The latest settings that passed validation, as an instance of the model.
 
-        Raises InvalidSettings if there has been none.
+        Each change replaces the instance. To read several settings from the same state, keep it in a variable.
+
+        Raises InvalidSettings if no state has passed validation yet.
         """
         return self._slot.begun().value
 
     @property
     def error(self) -> InvalidSettings | None:
-        """Why the present state of the store is not `value`, or None if it is."""
+        """The validation error of the current keys in the store, or None if they are valid and `value` reflects them."""
         return self._slot.begun().error
 
 
 class _AsyncMirror(MirrorHandle[F]):
     @property
     def age_seconds(self) -> float:
-        """The time since a node has confirmed that the mirror is current. Without changes, that happens every 15 s."""
+        """The seconds since a node last confirmed that the mirror is current. Without changes, a node confirms it every 15 s."""
         return self._slot.follower.age_seconds
 
     async def sync(self) -> None:
-        """Return when the mirror has every write that was acknowledged before. Raises Unavailable, Refused, Closed.
+        """Wait until the mirror contains every write that was acknowledged before this call.
 
-        This usually reads all keys again.
+        This usually reads all keys again. Raises Unavailable, Refused, Closed.
         """
         follower = self._slot.follower
         await follower.sync(follower.caller.deadline())
 
     def close(self) -> None:
-        """Stop following the changes. The content remains."""
+        """Stop updating the mirror. Its last content remains readable."""
         self._slot.follower.close()
 
     async def __aenter__(self) -> Self:
@@ -151,12 +163,12 @@ class Mirror(_AsyncMirror[Follower], KeysHandle):
         async with client.mirror("flags/") as flags:
             flags["dark"].text  # the value of flags/dark
 
-    It is complete when the block begins, and follows every change. All changes of one revision appear at the same moment. While
-    no node responds, it keeps its content; see `age_seconds`. It can be iterated while changes arrive: an iteration, and each
-    result of `items()` and `values()`, has the content of one moment.
+    The mirror is fully loaded when the block begins, and then follows every change. All changes of one revision appear at the
+    same moment. While no node responds, the mirror keeps its content; see `age_seconds`. It is safe to iterate while changes
+    arrive: each iteration, and each result of `items()` and `values()`, is a consistent snapshot.
 
-    Names are the keys without the prefix, as text, and an iteration has them in the byte order of the keys.
-    Bytes that are not UTF-8 are escaped with `surrogateescape`.
+    The mapping is indexed by names, which are the keys without the prefix, as strings. Iteration yields the names in the byte
+    order of the keys. Bytes that are not UTF-8 are escaped with `surrogateescape`.
     """
 
     def __init__(
@@ -176,8 +188,9 @@ class TypedMirror(_AsyncMirror[TypedFollower[T]], SettingsHandle[T]):
         async with client.mirror("web/", model=Settings) as settings:
             settings.value.page_size  # the value of web/page_size
 
-    A state that does not fit the model never becomes `value`, and `on_change` gets its changes with the next one that does.
-    A mirror that is behind skips to the last good state that has arrived.
+    A state that fails the model's validation never becomes `value`. `on_change` receives the changes of such a state later,
+    together with those of the next valid state. If changes arrive faster than the mirror can process them, it skips to the
+    latest valid state that it has received.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""Counts the open mirrors of the process, to warn a program that opens the same one again and again."""
+"""Counts the open mirrors in this process, to warn an application that keeps opening mirrors of the same prefix."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from hraft.client.routing.scope import Scope
 
 _MANY_MIRRORS_COUNT = 20
 
-#: The prefix of each mirror that has started, by its scope.
+#: The key prefix of each mirror that has started, keyed by a weak reference to the mirror's scope.
 _prefixes: dict[ref[Scope], str] = {}
 _reported_prefixes: set[str] = set()
 
@@ -17,7 +17,8 @@ def add(scope: Scope, prefix: str) -> None:
     """Count a mirror until its scope ends. Log one warning if many mirrors of its prefix are open."""
     if prefix in _reported_prefixes or not scope.log.is_enabled:
         return
-    # The callback runs no Python code, in which an exception of a signal handler would be lost.
+    # The weakref callback is a built-in method on purpose. A signal handler can run inside a callback that is written in Python,
+    # and its exception would be lost there.
     _prefixes[ref(scope, _prefixes.pop)] = prefix
     prefixes = _prefixes.copy()
     if list(prefixes.values()).count(prefix) < _MANY_MIRRORS_COUNT:
@@ -34,6 +35,6 @@ def add(scope: Scope, prefix: str) -> None:
 
 
 def forget_all() -> None:
-    """Begin to count anew, for tests."""
+    """Reset the counts and the record of logged warnings. Tests use this."""
     _prefixes.clear()
     _reported_prefixes.clear()

@@ -1,4 +1,4 @@
-"""`TypedFollower`: turns the copy of a mirror into an instance of a model."""
+"""`TypedFollower`: converts the keys of a mirror into an instance of the application's model, and validates them."""
 
 from __future__ import annotations
 
@@ -22,17 +22,24 @@ if TYPE_CHECKING:
     from typing_extensions import Self
 
 T = TypeVar("T")
-#: After a conversion, changes are collected for this share of its duration. So those that arrived during it are converted once.
+#: After converting the keys into a model instance, the mirror only collects changes for this fraction of the time that the
+#: conversion took. The changes that arrived during the conversion are then converted together, instead of one by one.
 _REST_SHARE = 0.25
-#: If the last of several revisions is invalid, at most so many of the others are tried.
+#: If several revisions are converted together and the newest fails validation, at most this many of the earlier ones are tried.
 LOOK_BACK_COUNT = 8
 
-#: States in their order, each with the events that have led to it. Only the last one has the right keys.
+#: Consecutive states of the mirror, oldest first, each with the events that led to it. Only the `pairs` of the last state are
+#: reliable, because later changes may have modified the dicts of earlier states in place.
 _Steps: TypeAlias = list[tuple[State, list[Event]]]
 
 
 class TypedFollower(Follower, Generic[T]):
-    """Keeps the last state that fits the model, and withholds the changes after it from `on_change`."""
+    """A follower that exposes the latest state that passes the model's validation, as an instance of the model.
+
+    While the keys in the store are invalid, `value` stays the same and the changes are withheld from `on_change`. They are
+    delivered with the next valid state. When changes arrive faster than they can be converted, their states are collected and
+    only the newest valid state is converted into `value`.
+    """
 
     def __init__(
         self,
@@ -45,21 +52,24 @@ class TypedFollower(Follower, Generic[T]):
     ) -> None:
         super().__init__(client, prefix, on_change, start_timeout_seconds, cache)
         self._reader = SettingsReader(model, self.display_prefix)
-        #: The value and its keys. They are replaced together, because a fork can happen between any two steps.
+        #: The latest valid model instance, and the state that it was built from. They share one tuple so that they are replaced
+        #: atomically, because a fork can happen between any two steps.
         self.good: tuple[T, State] | None = None
         self._error: InvalidSettings | None = None
         self._logged_reason = ""
-        #: How the last converted state differs from `value`, and the states after it.
+        #: The events that `on_change` has not received because validation failed. They lead from `value` to the last state that
+        #: was converted.
         self._withheld: list[Event] = []
+        #: The states that have arrived since the last conversion.
         self._unconverted: _Steps = []
         self._rests_until = float("-inf")
         self._has_timer = False
-        #: Whether `value` is made of the present keys.
+        #: Whether `value` was built from the latest keys that the mirror has received.
         self._is_current = False
 
     @property
     def value(self) -> T:
-        """The last state of the store that fits the model."""
+        """The latest state of the store that passed validation, as an instance of the model."""
         self.check_start()
         if self.good is None:
             raise RuntimeError(NOT_BEGUN)
@@ -67,9 +77,10 @@ class TypedFollower(Follower, Generic[T]):
 
     @property
     def revision(self) -> int:
-        """The revision of `value`. It stays behind while the store does not fit the model."""
+        """The revision of `value`. It does not advance while the keys in the store fail validation."""
         self.check_start()
-        # In this order, because another thread may be between two steps of a change.
+        # Read the attributes in this order, because another thread may be in the middle of applying a change. That thread clears
+        # `_is_current` before it advances `_revision`.
         revision, is_current, good = self._revision, self._is_current, self.good
         if good is None:
             raise RuntimeError(NOT_BEGUN)
@@ -77,7 +88,7 @@ class TypedFollower(Follower, Generic[T]):
 
     @property
     def error(self) -> InvalidSettings | None:
-        """Why the present state of the store is not `value`, or None if it is."""
+        """The validation error of the current keys in the store, or None if they are valid and `value` reflects them."""
         return self._error
 
     def __repr__(self) -> str:
@@ -86,10 +97,12 @@ class TypedFollower(Follower, Generic[T]):
     def check_start(self) -> None:
         error = self._error
         if self.good is None and error is not None:
-            raise copy(error)  # The traceback of one object would grow with each read.
+            raise copy(error)  # Raise a copy, because the traceback of a shared exception object would grow with each read.
 
     def inherit(self, parent: Self) -> None:
-        if parent.good is not None:  # Also if the store has a wrong value, which must not stop each new worker.
+        # Inherit the parent's last valid value even if the store currently holds an invalid one. Otherwise one bad setting would
+        # keep every new worker process from starting.
+        if parent.good is not None:
             self.good, self._error = parent.good, parent.error
             state = parent.good[1]
             self._begin_with(State(state.pairs.copy(), state.position, parent.last_confirmed_at))
@@ -108,7 +121,9 @@ class TypedFollower(Follower, Generic[T]):
         return self.good[1] if self._withheld or self._unconverted else super().good_state()
 
     def _show(self, state: State, events: list[Event], is_behind: bool) -> tuple[int, list[Event]]:
-        if self._is_current and self.good is not None:  # If this state is wrong, `revision` must not go back.
+        # Save the current revision with the valid value. If the new state fails validation, `revision` falls back to this saved
+        # revision, and it must not decrease.
+        if self._is_current and self.good is not None:
             self.good = self.good[0], replace(self.good[1], position=Position(self._cluster, self._revision))
         self._is_current = False
         self._unconverted.append((state, events))
@@ -116,7 +131,9 @@ class TypedFollower(Follower, Generic[T]):
             return state.position.revision, []
         shown = self._convert()
         cached = self._cached if self.good is None else None
-        # The file may have been left by a program that used another cluster, such as that for tests.
+        # If there is no valid value yet, fall back on the cached state, but only if it is from this cluster (or from one related
+        # to it by `hraft restore`). The cache file may have been written by a process that used another cluster, such as a test
+        # cluster.
         if cached is not None and has_same_ids(cached.position.cluster, state.position.cluster) and self._adopt(cached) is None:
             self._withheld = difference(cached.pairs, state.pairs, state.position.revision)
         return shown
@@ -143,7 +160,11 @@ class TypedFollower(Follower, Generic[T]):
                 self.scope.log.write("exception", "the mirror of %r has failed to show a change", self.display_prefix)
 
     def _convert(self) -> tuple[int, list[Event]]:
-        """Make the last good one of the unconverted states the value. Return its revision, and the events for `on_change`."""
+        """Find the newest valid state among the unconverted states, and make it the new `value`.
+
+        Return the revision of that state, and the events for `on_change`. If no valid state is found, `value` stays the same and
+        there are no events.
+        """
         steps, self._unconverted, began_at = self._unconverted, [], self._driver.seconds()
         withheld, self._withheld = self._withheld, merged([*self._withheld, *_events_of(steps)])
         pairs, count = steps[-1][0].pairs.copy(), len(steps)
@@ -168,8 +189,14 @@ class TypedFollower(Follower, Generic[T]):
         return state.position.revision, events
 
     def _earlier(self, steps: _Steps, error: InvalidSettings, tries_count: int) -> int:
-        """The last of these steps has an error. Return how many of them lead to the next state to try, or 0."""
-        if len(steps) - 1 > tries_count:  # Too many to try each. A wrong key was probably wrong since it was last changed.
+        """Choose which earlier state to validate next, after the last state in `steps` has failed with `error`.
+
+        Return the number of steps that lead to the chosen state, or 0 to stop searching. `tries_count` is the number of
+        validation attempts that are left.
+        """
+        # There are too many earlier states to try each one. An invalid key has probably been invalid since its last change, so
+        # jump to the state just before that change.
+        if len(steps) - 1 > tries_count:
             for count in reversed(range(len(steps))):
                 if any(self.display_prefix + self._name(event.key) in error.keys for event in steps[count][1]):
                     return count
