@@ -1,1 +1,1 @@
-"""`twist hraft`: options, start and stop of a node, and how it joins a cluster."""
+"""The server that `twist hraft` runs: it parses the options, starts and stops a node, and joins a cluster."""

@@ -1,4 +1,4 @@
-"""Scheduled backups of the whole store. Every node with the options makes its own, whether it leads or not."""
+"""Scheduled backups of the whole store. Every node with --backup-dir writes its own backups, even as a follower."""
 
 from __future__ import annotations
 
@@ -18,25 +18,27 @@ from hraft.operating_system.files import disk_space
 from hraft.storage.backup import BackupDirectory
 from hraft.storage.files import LocalFileSystem
 
-#: A scheduled backup that failed is retried after this time, or after its interval if that is shorter.
+#: A failed backup is retried after this time, or after the backup interval if that is shorter.
 BACKUP_RETRY_SECONDS = 60.0
-#: On the disk of the data, backups leave this multiple of the reserve free, so that the log can grow before writes are rejected.
+#: If backups are on the same disk as the data directory, they must leave this multiple of --disk-reserve-mib free. The node
+#: rejects writes when it reaches that reserve, so the margin leaves room for its log to grow.
 _RESERVES_COUNT = 2
 
 _log = Logger()
 
 
 class ScheduledBackups(Service):
-    """Writes a backup into `directory` every `interval_seconds`. None as the directory disables it.
+    """Writes a backup into `directory` every `interval_seconds`. If `directory` is None, the service does nothing.
 
-    `node` returns None until the node has joined its cluster. `run_in_thread` needs a thread of its own, because a slow disk for
-    backups must not delay the node's snapshots. Only the newest `kept_count` backups remain. A failure is logged, shown in the
-    status, and the backup is tried again.
+    Only the newest `kept_count` backups are kept. A failed backup is logged, shown in `status`, and retried.
 
-    `report(problem)` is called with the reason if a backup has failed, or if none was finished for two intervals, and with an
-    empty text after the next one.
+    `node()` returns the node to back up, or None until the node has joined its cluster. `run_in_thread` must use a dedicated
+    thread, so that a slow backup disk does not delay the node's snapshots.
 
-    On the disk of `data_directory`, a backup fails before the free space comes near `reserve_bytes`.
+    `report(problem)` is called with the reason if a backup has failed, or if no backup has succeeded for two intervals plus the
+    retry delay. It is called with an empty string after each successful backup.
+
+    If `directory` is on the same disk as `data_directory`, a backup fails before the free space comes near `reserve_bytes`.
     """
 
     def __init__(
@@ -62,21 +64,21 @@ class ScheduledBackups(Service):
         self._data_directory = data_directory
         self._kept_free_bytes = _RESERVES_COUNT * reserve_bytes
         self._timer: IDelayedCall | None = None
-        #: Fires if no backup is finished for a long time: the disk hangs, or there is no leader.
+        #: The timer that reports a problem if no backup succeeds for a long time, as when the disk hangs or there is no leader.
         self._overdue: IDelayedCall | None = None
         self._last_index: int | None = None
         self._last_seconds: float | None = None
         self._failure: str | None = None
 
     def startService(self) -> None:
-        """Schedule the first backup soon, so that a node that is restarted often has backups, too."""
+        """Schedule the first backup after only the retry delay, so that a node that restarts often still makes backups."""
         super().startService()  # type: ignore[no-untyped-call]
         if self._directory is not None:
             self._timer = self._clock.callLater(self._retry_seconds, self._start_backup, self._directory)
             self._expect_next()
 
     def stopService(self) -> None:
-        """Start no more backups. An unfinished one remains as a file that does not count as a backup."""
+        """Stop scheduling backups. A backup that does not finish leaves a file behind, which does not count as a backup."""
         super().stopService()  # type: ignore[no-untyped-call]
         for timer in (self._timer, self._overdue):
             if timer is not None:
@@ -102,7 +104,7 @@ class ScheduledBackups(Service):
         backup.addCallbacks(self._succeeded, self._failed, errbackArgs=(directory,)).addBoth(self._schedule_next, directory)
 
     async def _back_up(self, directory: str) -> int:
-        """Write a backup unless nothing has changed since the last one. Return its index."""
+        """Write a backup unless the store is unchanged since the last backup. Return the last log index that it covers."""
         node = self._node()
         if node is None:
             raise ReadFailed("this node has not joined its cluster yet")
@@ -119,13 +121,16 @@ class ScheduledBackups(Service):
         return index
 
     def _while_room_is_left(self, parts: Iterator[bytes], directory: str) -> Iterator[bytes]:
-        """Yield the parts of a backup. Raises HraftError before a part would take the space that the node needs. Blocks."""
+        """Yield the parts of a backup, but raise HraftError before a part would use disk space that the node needs.
+
+        Checking the free space blocks, so iterate over the result in the backup thread.
+        """
         if not self._kept_free_bytes or self._data_directory is None or not _is_same_disk(directory, self._data_directory):
             yield from parts
             return
         for part in parts:
             disk = disk_space(directory)
-            # Some file systems report no size.
+            # Some file systems report a total size of 0. The check is skipped for them.
             if disk.total_bytes and disk.free_bytes - len(part) < self._kept_free_bytes:
                 raise HraftError(
                     f"backups on the disk of the data must leave {self._kept_free_bytes >> 20} MiB free for "
@@ -140,7 +145,7 @@ class ScheduledBackups(Service):
         self._report("")
 
     def _expect_next(self) -> None:
-        """Report a problem if no backup is finished for two intervals from now on."""
+        """Restart the timer that reports a problem if no backup succeeds within two intervals plus the retry delay."""
         if self._overdue is not None:
             self._overdue.cancel()
         self._overdue = self._clock.callLater(2 * self._interval_seconds + self._retry_seconds, self._is_overdue)
@@ -155,7 +160,8 @@ class ScheduledBackups(Service):
         if failure.check(HraftError, OSError):
             _log.error("scheduled backup to {directory} failed: {reason}", directory=directory, reason=reason)
             if failure.check(ReadFailed):
-                return  # There is no leader, or this node is still joining. The next attempt may succeed.
+                # Do not report a problem yet: there is no leader, or this node is still joining, so the retry may succeed.
+                return
         else:
             _log.failure("internal error in a scheduled backup", failure)
         self._report(reason)

@@ -1,15 +1,21 @@
-"""Decides which of several nodes with the same --bootstrap-expect starts the new cluster, so that never two of them do.
+"""Chooses the founder: the one node that creates the cluster when several nodes start with --bootstrap-expect.
 
-Each node repeatedly sends a request to all addresses, including its own, and reports what it saw in its last round
-(`DiscoveryReply`):
+Each node polls all addresses in --join, including its own, in repeated rounds. Its `DiscoveryReply` to the other nodes lists the
+nodes that it saw in its last round. After each round, the node applies these rules:
 
-    no reply is from a member, and all expected nodes reply  -->  it sees this set; the node with the lowest id is the founder
-    all others see the same set, and this node is the founder -->  it starts the cluster, durably, and reports that from then on
-    a reply is from a member                                 -->  it joins that cluster
+- If a reply is from a member of an existing cluster, the node joins that cluster.
+- Otherwise, if all expected nodes have replied, the node accepts the node with the lowest id as the founder.
+- If the node itself is the founder, and all other nodes see the same set of nodes, it creates the cluster and saves it to disk.
+  From then on, it replies that it is a member.
 
-Never two: before it starts the cluster, the founder has a reply from the process at every other address which accepts it as the
-founder. A process accepts one founder in its life. A process that was restarted needs a reply from the founder's address that
-there is no cluster, which the founder no longer sends. If the founder fails before the others have joined, they wait for it.
+Two nodes never both create a cluster, for these reasons:
+
+1. Before the founder creates the cluster, the process at every other address has accepted it as the founder.
+2. A process accepts only one founder for as long as it runs.
+3. A restarted process accepts a founder only after every address has replied that there is no cluster. A founder that has created
+   its cluster never sends such a reply.
+
+If the founder fails before the other nodes have joined, they wait for it.
 """
 
 from __future__ import annotations
@@ -21,7 +27,11 @@ import msgspec
 
 
 class DiscoveryReply(msgspec.Struct, frozen=True):
-    """The reply of one process, which `life` identifies. `sees` has the sorted ids of all nodes; empty if one is missing."""
+    """A node's reply to a discovery request.
+
+    `life` is a random id of the node's process, which changes with each restart. `sees` contains the sorted ids of all nodes that
+    replied in this node's last round of polling. It is empty if an expected node was missing.
+    """
 
     node_id: str
     life: str
@@ -31,7 +41,7 @@ class DiscoveryReply(msgspec.Struct, frozen=True):
 
 
 class Decision(Enum):
-    """What a node does after a round of requests."""
+    """What a node does after it has polled all addresses in --join once."""
 
     WAIT = "wait"
     JOIN = "join"
@@ -39,7 +49,10 @@ class Decision(Enum):
 
 
 class Bootstrap:
-    """The state of one process that starts a cluster together with others. `reason` explains for the log what it waits for."""
+    """The state of one process that forms a new cluster together with other nodes (--bootstrap-expect).
+
+    `reason` is a text for the log that explains what the process is waiting for.
+    """
 
     def __init__(self, node_id: str, life: str, expected_count: int) -> None:
         self._me = DiscoveryReply(node_id, life, expected_count=expected_count)
@@ -48,15 +61,15 @@ class Bootstrap:
         self._founder: str | None = None
         self._has_founded = False
         self.reason = "no node has replied yet"
-        #: A member has replied, so this process joins that cluster.
+        #: Whether a member of an existing cluster has replied. If so, this process joins that cluster.
         self.has_found_cluster = False
 
     def reply(self) -> DiscoveryReply:
-        """Return the reply to the requests of other nodes."""
+        """Return this node's reply to the discovery requests of other nodes."""
         return DiscoveryReply(self._me.node_id, self._me.life, self._has_founded, self._expected_count, self._sees)
 
     def evaluate(self, answers: Sequence[DiscoveryReply | None]) -> Decision:
-        """Decide after one round, with the reply of each address, or None where there was none."""
+        """Decide what to do after one round of polling. `answers` has the reply of each address, or None if it sent none."""
         self._sees = ()
         views = [view for view in answers if view is not None]
         if any(view.is_member for view in views):
@@ -67,7 +80,8 @@ class Bootstrap:
             return Decision.WAIT
         ids = tuple(sorted(view.node_id for view in views))
         if self._founder not in (None, ids[0]):
-            # Accepted for the life of this process: the other may have started the cluster and be down at the moment.
+            # This process has already accepted a different node as the founder, and must never switch to a new one. The first
+            # founder may have created the cluster, and may just be down at the moment.
             self.reason = f"{self._founder} was selected to start the cluster before and may already have done so: start it again"
             return Decision.WAIT
         self._founder, self._sees = ids[0], ids
@@ -85,7 +99,9 @@ class Bootstrap:
         ids = {view.node_id for view in views}
         responding = f"{len(views)} of {self._expected_count} nodes respond{': ' if ids else ''}{', '.join(sorted(ids))}"
         if not any((view.node_id, view.life) == (self._me.node_id, self._me.life) for view in views):
-            is_certain = len(views) == len(answers)  # Otherwise, it may be at an address that does not work yet.
+            # None of the replies is from this node. That proves a wrong --join only if all addresses replied, because this node
+            # may be at an address that does not work yet.
+            is_certain = len(views) == len(answers)
             return f"the addresses in --join do not include this node, {self._me.node_id!r}" if is_certain else responding
         if len(ids) < len(views):
             return (

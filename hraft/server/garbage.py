@@ -1,10 +1,11 @@
-"""Keeps long garbage collections away from a node with many clients.
+"""Avoids long garbage collection pauses on a node with many clients.
 
-A collection stops the process, and visits up to 90 objects for each connection. With 7,000 gRPC clients, a full collection takes
-longer than the election timeout.
+A garbage collection pauses the process, and visits up to 90 objects for each connection. With 7,000 gRPC clients, a full
+collection takes longer than the election timeout.
 
-Python's thresholds cannot prevent that. They count allocations minus deallocations, so while clients come and go, the young
-generation can grow to contain all clients. And Python 3.14.0 to 3.14.4 visits old objects in each automatic collection.
+Tuning Python's collection thresholds cannot prevent such pauses. The thresholds count allocations minus deallocations, so while
+clients connect and disconnect, the young generation can grow until it contains the objects of all clients. In addition, Python
+3.14.0 to 3.14.4 visits old objects in every automatic collection.
 """
 
 from __future__ import annotations
@@ -20,38 +21,44 @@ from twisted.logger import Logger
 
 _log = Logger()
 
-#: With more connections and watches than this, automatic collections are off.
+#: Automatic garbage collection is disabled while the node has more clients (connections plus watches) than this.
 FEW_CLIENTS_COUNT: Final = 500
-#: How often the clients are counted. A young collection visits only the objects that were created in this time.
+#: How often the clients are counted. With many clients, each count is followed by a collection of the young generation, which
+#: visits only the objects that were created during the last interval.
 INTERVAL_SECONDS: Final = 0.1
-#: How often the allocated memory blocks are counted, which takes longer with more memory.
+#: How often the allocated memory blocks are counted. The more memory the process uses, the longer the count takes.
 MEMORY_INTERVAL_SECONDS: Final = 10.0
 #: The approximate number of memory blocks for each connection or watch.
 CLIENT_BLOCKS_COUNT: Final = 150
-#: A full collection is due when the node has this many times the expected blocks.
+#: A full collection runs when the number of allocated memory blocks exceeds the expected number by this factor.
 GROWTH_FACTOR: Final = 2
-#: In free-threaded Python, each collection is a full one.
+#: False in free-threaded Python, where every garbage collection is a full collection.
 _HAS_GENERATIONS = not sysconfig.get_config_var("Py_GIL_DISABLED")
 
 
 class CollectionSchedule:
-    """Decides when this process collects garbage. Only for a process that runs nothing but a node.
+    """Decides when this process collects garbage. Use it only in a process that runs nothing but a node.
 
-    With few clients, Python decides. With many, only young objects are collected, because closed connections are freed by
-    reference counting. If the memory still grows, a full collection follows, even if it causes a long pause.
+    With few clients, Python's automatic collection is enabled. With many clients, only the young generation is collected. That is
+    enough, because closed connections are freed by reference counting. If memory usage grows nevertheless, a full collection
+    runs, even though it may cause a long pause.
     """
 
     def __init__(self, clock: IReactorTime, clients_count: Callable[[], int]) -> None:
         self._clock = clock
         self._clients_count = clients_count
-        #: The highest number so far, so that clients that leave and return do not look like growth.
+        #: The highest number of clients so far. The expected memory usage is based on this peak, so that clients that disconnect
+        #: and return are not mistaken for memory growth.
         self._most_clients_count = 0
-        #: The blocks at the start, or after the last full collection of this schedule.
+        #: The number of allocated memory blocks at startup, or after the last full collection that this object ran.
         self._live_blocks_count = 0
         self._memory_checked_at = 0.0
 
     def start(self) -> None:
-        """Follow the schedule until the process ends. A node that stops still has its clients, and must not pause either."""
+        """Start the periodic checks, which continue until the process exits.
+
+        There is no `stop`: a node that is shutting down still has its clients, and must avoid long pauses as well.
+        """
         self._live_blocks_count = sys.getallocatedblocks()
         self._memory_checked_at = self._clock.seconds()
         self._clock.callLater(INTERVAL_SECONDS, self._check)
@@ -72,7 +79,8 @@ class CollectionSchedule:
             self._collect_if_grown(clients_count)
 
     def _collect_if_grown(self, clients_count: int) -> None:
-        # This also runs with few clients. The collection is short then, and records the blocks of the keys as expected ones.
+        # This check runs even with few clients. A full collection is short then, and it updates `_live_blocks_count`, so that the
+        # memory of the stored keys counts as expected usage from then on.
         blocks_count = sys.getallocatedblocks()
         expected_count = self._live_blocks_count + CLIENT_BLOCKS_COUNT * self._most_clients_count
         if blocks_count <= GROWTH_FACTOR * expected_count:

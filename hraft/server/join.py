@@ -18,18 +18,20 @@ if TYPE_CHECKING:
     from hraft.server.join_client import JoinClient
 
 SECONDS_BETWEEN_LOOKS = 0.05
-#: A node that waits for a leader logs a warning after this time. The time doubles with each warning.
+#: A node that is waiting for a leader logs a warning after this time. The delay doubles after each warning.
 SILENCE_SECONDS = 10.0
-#: A join request is repeated after this time, because the first one may have been lost. It has no effect on a member.
+#: A node that is still not a member resends its join request after this time, because the request may have been lost. A join
+#: request has no effect if the node is a member already.
 SECONDS_BETWEEN_ASKING = 20.0
 
-#: While there is no leader, the nodes at --join are asked so often where the members are.
+#: While there is no leader, the node asks the nodes at --join for the members' addresses at this interval.
 SECONDS_BETWEEN_SEARCHES = 1.0
-#: A node whose address is out of date in the configuration asks the leader so often to change it.
+#: If the cluster configuration has an outdated address for this node, the node asks the leader to update it at this interval.
 SECONDS_BETWEEN_REPORTS = 1.0
-#: After a rejection, it asks less often: the reason may be gone some time.
+#: The delay before the node retries a rejected address update. It keeps retrying because the cause may go away eventually.
 SECONDS_AFTER_REJECTION = 30.0
-#: A leader with such an address first leads for so long, and then lets another node lead, which can check the address.
+#: A leader whose own address is outdated in the configuration transfers leadership after this time, so that another leader can
+#: verify the new address.
 HAND_OVER_SECONDS = 5.0
 #: How long a stopping node waits until it has left its cluster (--leave-on-stop).
 LEAVE_TIMEOUT_SECONDS = 8.0
@@ -38,34 +40,39 @@ _log = Logger()
 
 
 class ClusterJoin:
-    """Makes a started node a member of its cluster, and keeps its address there up to date.
+    """Makes a started node a member of its cluster, and keeps the node's address in the cluster configuration up to date.
 
-    Each method returns early if the node learns that it was removed from the cluster.
+    Each method returns early once the node has been removed from the cluster.
     """
 
     def __init__(self, clock: IReactorTime, node: NodeService, client: JoinClient | None, is_learner: bool) -> None:
-        """`client` asks the nodes at --join; None without that option. `is_learner`: the node is to join as a learner."""
+        """`client` sends requests to the nodes at --join, and is None without that option.
+
+        If `is_learner` is true, the node joins as a learner (a member that does not vote).
+        """
         self._clock = clock
         self._node = node
         self._client = client
         self._is_learner = is_learner
-        #: Since when this node has led with an address that no other leader has checked, and how long it waits.
+        #: When this node was first found to be the leader while its address in the configuration is outdated, or None.
         self._led_from_seconds: float | None = None
+        #: How long after `_led_from_seconds` the node transfers leadership, so that another leader can verify its address.
         self._hand_over_seconds = HAND_OVER_SECONDS
-        #: Why the address could not be reported: logged once.
+        #: The last error of an address update. It is stored so that a recurring error is logged only once.
         self._last_error = ""
 
     # --- becoming a member -----------------------------------------------------------------------
 
     async def become_member(self) -> None:
-        """Send join requests if the node is not a member yet. Otherwise ask --join where the members are.
+        """Send join requests until the node is a member. If it already is one, only look up the members' addresses.
 
-        Raises ChangeRefused or WrongPeer.
+        Raises ChangeRefused if the join is rejected, and WrongPeer if the nodes at --join belong to another cluster.
         """
         node, client = self._node, self._client
         if client is None or node.removal is not None:
             return
-        # Entries in its log do not prove that it is a member: the change that added it may have been rolled back.
+        # A non-empty log does not prove that the node is a member, because the change that added the node may have been rolled
+        # back. So check the configuration as well.
         configuration = node.status().configuration
         is_replica = self._is_learner and node.node_id in configuration.replicas
         if not node.has_empty_log and (node.node_id in configuration.voters or is_replica):
@@ -81,7 +88,7 @@ class ClusterJoin:
                 await deferLater(self._clock, SECONDS_BETWEEN_LOOKS)
 
     async def _check_members(self, client: JoinClient) -> None:
-        """Ask the nodes at --join for the members' addresses, and warn if they are not those of this cluster."""
+        """Ask the nodes at --join for the members' addresses. Warn if they belong to another cluster, or none can be checked."""
         node = self._node
         found = await client.find_members(node.cluster_id)
         self._suggest_addresses(found.addresses)
@@ -96,12 +103,15 @@ class ClusterJoin:
             )
 
     def _suggest_addresses(self, addresses: dict[str, str]) -> None:
-        """Try these addresses, too, because all that are in the configuration may be out of date."""
+        """Give the node additional addresses to try for its peers, because all addresses in its configuration may be outdated."""
         for node_id, address in addresses.items():
             self._node.suggest_address(node_id, address)
 
     def _when_member(self) -> Deferred[None]:
-        """Fire when the node is a member. A node that joined as a learner may be a replica by now."""
+        """Return a Deferred that fires when the node is a member.
+
+        Being a learner is enough if the node is to join as one, or if the configuration already lists it as a read replica.
+        """
         is_replica = self._node.node_id in self._node.status().configuration.replicas
         return self._node.when_member(as_learner=self._is_learner or is_replica)
 
@@ -125,12 +135,12 @@ class ClusterJoin:
                 self._log_missing_voters()
 
     async def wait_until_serving(self) -> None:
-        """Wait until no other cluster keeps the node from serving clients."""
+        """Wait while the node refuses clients because of a possible split brain (another cluster at an address in --join)."""
         while self._node._pause.reason and self._node.removal is None:
             await deferLater(self._clock, SECONDS_BETWEEN_LOOKS)
 
     def _log_missing_voters(self) -> None:
-        """Name the voters without which there is no leader."""
+        """Log that startup is waiting for a leader, and list the voters that this node cannot reach."""
         node = self._node
         unreachable = node.unreachable_voters()
         if not unreachable:
@@ -150,14 +160,18 @@ class ClusterJoin:
     # --- a new address ---------------------------------------------------------------------------
 
     async def keep_address_known(self) -> None:
-        """Call `report_address` regularly until the node is removed. Another member that moves can take the address away."""
+        """Call `report_address` periodically until the node is removed.
+
+        One call is not enough: this node can lose its address in the configuration when another member moves to that address.
+        """
         while self._node.removal is None:
             await deferLater(self._clock, await self.report_address())
 
     async def report_address(self) -> float:
-        """Have the leader put this node's address into the configuration if it has a different one.
+        """Ask the leader to update this node's address in the cluster configuration, if that address is outdated.
 
-        Return after how many seconds to call this again. The leader first checks that it reaches this node there.
+        The leader first checks that it can reach this node at the new address. Return the number of seconds to wait before the
+        next call.
         """
         node = self._node
         configuration = node.status().configuration
@@ -191,14 +205,15 @@ class ClusterJoin:
         return SECONDS_BETWEEN_REPORTS
 
     def _is_new(self, error: HraftError) -> bool:
-        """Return whether this is another error than the last one."""
+        """Store the message of `error`, and return whether it differs from that of the previous error."""
         last_error, self._last_error = self._last_error, str(error)
         return last_error != self._last_error
 
     def _is_time_to_hand_over(self) -> bool:
-        """Whether this leader should let another node lead, which can check whether it reaches this one.
+        """Return whether this leader should now transfer leadership, so that another leader can verify its new address.
 
-        Not at once: members that have moved, too, first report their addresses to this leader. Each time it waits twice as long.
+        The transfer is delayed, so that other members that have moved can first report their addresses to this leader. The delay
+        doubles after each transfer.
         """
         now = self._clock.seconds()
         if self._led_from_seconds is None:
@@ -211,7 +226,7 @@ class ClusterJoin:
 
 
 async def leave(node: NodeService, clock: IReactorTime) -> bool:
-    """Remove this node from its cluster. Return whether it is no longer a member; if it still is, log the reason."""
+    """Remove this node from its cluster. Return True if it is not a member afterwards, or log the reason and return False."""
     node_id = node.node_id
     if node.removal is not None or not node.status().configuration.is_member(node_id):
         return True

@@ -1,7 +1,7 @@
-"""The HTTP requests that a node sends to the nodes at --join.
+"""The HTTP requests that a node sends to its targets: the nodes at the addresses in --join.
 
-Temporary errors (a member is not up yet, there is no leader) are retried without a limit and logged from time to time. Permanent
-errors raise ChangeRefused, or WrongPeer for a different cluster.
+Temporary errors (a member is not up yet, or there is no leader) are retried indefinitely, and logged from time to time. Permanent
+errors raise ChangeRefused, or WrongPeer if the targets belong to a different cluster.
 """
 
 from __future__ import annotations
@@ -33,35 +33,43 @@ from hraft.web.admin.cluster import ClusterClaim
 T = TypeVar("T")
 
 STATUS_TIMEOUT_SECONDS = 3.0
-#: A member answers a join request within JOIN_TIMEOUT_SECONDS; the rest is for the network.
+#: The timeout of a join request. A member responds within JOIN_TIMEOUT_SECONDS, and the extra time allows for network delays.
 ANSWER_TIMEOUT_SECONDS = JOIN_TIMEOUT_SECONDS + 5.0
 FIRST_PAUSE_SECONDS = 0.1
 LONGEST_PAUSE_SECONDS = 2.0
 PAUSE_GROWTH = 1.6
 SECONDS_BETWEEN_WORDS = 10.0
-#: How much of a plain text response is logged.
+#: The maximum number of bytes of a plain text response that are logged.
 _TEXT_BYTES = 300
 _NOT_A_NODE = "the response is not that of a hraft node"
 
 SECONDS_BETWEEN_ROUNDS: Final = 0.25
-#: Error codes that only a member sends to a discovery request: its release has no /v1/discovery, or it does not allow this host
-#: name. (The join request then fails with the same error and is logged.) A node without a cluster replies with 200 or 503.
+#: Error codes in a discovery response which prove that the responding node is a member of a cluster. A node without a cluster
+#: replies with 200 or 503 instead.
+#:
+#: - not_found: the member runs a release that has no /v1/discovery.
+#: - host_not_allowed: the member rejects the host name in the request. The join request then fails with the same error, which is
+#:   logged.
 _ERRORS_OF_MEMBERS: Final = ("not_found", "host_not_allowed")
 
 _log = Logger()
 
 
 class JoinResponse(msgspec.Struct, frozen=True):
-    """A response: the HTTP status (0 if there was none), and the JSON object in the body (empty if there is none)."""
+    """An HTTP response from a node at --join.
+
+    `code` is the HTTP status, or 0 if no response arrived. `body` is the JSON object in the response body, or empty if there is
+    none.
+    """
 
     code: int
     body: dict[str, Any]
-    #: The header X-Hraft-Cluster.
+    #: The X-Hraft-Cluster header: a fingerprint of the responding node's cluster id.
     cluster: str = ""
 
     @property
     def reason(self) -> str:
-        """Status and error text for the log."""
+        """The HTTP status and the error message, as a text for the log."""
         if self.code >= 400 and not self.body:
             return f"{self.code} (not a response of hraft)"
         detail = self.body.get("detail") or self.body.get("title") or ""
@@ -69,10 +77,12 @@ class JoinResponse(msgspec.Struct, frozen=True):
 
 
 class Found(msgspec.Struct, frozen=True):
-    """The members that the nodes at --join reported.
+    """The result of asking the nodes at --join for the members of this cluster.
 
-    `addresses` has the Raft addresses of members by id. `is_ours` is True if another node of this cluster replied.
-    `other_clusters` names the targets that belong to different clusters. `problems` lists the targets without a valid reply.
+    - `addresses` maps the id of each reported member to its Raft address.
+    - `is_ours` is True if another node of this cluster replied.
+    - `other_clusters` is a text that names the --join addresses that belong to different clusters.
+    - `problems` has a message for each --join address that sent no valid reply.
     """
 
     addresses: dict[str, str]
@@ -81,16 +91,17 @@ class Found(msgspec.Struct, frozen=True):
     problems: tuple[str, ...]
 
 
-#: ask(target, path, request): POST the request as JSON, or GET if it is None. Raises any exception if there is no response.
+#: The type of a function `ask(target, path, request)` that sends one HTTP request. It POSTs `request` as JSON, or sends a GET if
+#: `request` is None. If no response arrives, it may raise any exception.
 Ask = Callable[[Address, str, dict[str, Any] | None], Awaitable[JoinResponse]]
 
 
 class _TemporaryError(Exception):
-    """A target did not respond, or returned a temporary error."""
+    """A node at --join did not respond, or returned an error that is worth retrying."""
 
 
 class JoinClient:
-    """Sends the requests of a node that joins a cluster."""
+    """Sends the HTTP requests with which a node finds and joins its cluster. `targets` are the addresses in --join."""
 
     def __init__(
         self,
@@ -104,12 +115,13 @@ class JoinClient:
         ask_without_login: Ask | None = None,
         close_connections: Callable[[], object] = lambda: None,
     ) -> None:
-        """`answers` receives the last response of each target by its address, for the dashboard.
+        """The client describes the last response of each target in `answers`, keyed by address, for the dashboard.
 
-        `ask_without_login` polls the targets. It may keep its connections open until `close_connections` is called.
+        `ask` sends requests with the node's credentials. `ask_without_login` sends them without credentials, and is used to poll
+        the targets. It may keep its connections open until `close_connections` is called.
         """
         self.close_connections = close_connections
-        #: The id of this node in Raft. `choose_cluster` sets it.
+        #: The id of this node in Raft. `choose_cluster` replaces it with the id that the cluster assigns.
         self.member_id = node_id
         self._clock = clock
         self._ask = ask
@@ -117,17 +129,18 @@ class JoinClient:
         self.targets = targets
         self._name = name_of(node_id)
         self._raft_address = raft_address
-        #: Sent only by learners, so that members of an earlier release accept requests of all other nodes.
+        #: The extra field for a join request. Only learners send it, because members of an earlier release would reject a request
+        #: with this field.
         self._role = {"learner": True} if is_learner else {}
         self._answers = {} if answers is None else answers
         self._last_log_seconds: float | None = None
         self._chosen_cluster_id = ""
 
     async def choose_cluster(self) -> str:
-        """Return the id of the cluster that this node, which has no data, is to join. Raises ChangeRefused.
+        """Return the id of the cluster that this node, which has no data yet, should join. Raises ChangeRefused.
 
-        That is the only cluster at the targets that has a quorum. While there is none, or more than one, this waits. It also sets
-        `member_id` to the id with which the node can join that cluster.
+        Among the clusters at the --join addresses, exactly one must have a quorum. This method waits while none or several have
+        one. It also sets `member_id` to the id with which the node can join the chosen cluster.
         """
 
         async def ask_one(target: Address, cluster: str) -> str:
@@ -147,7 +160,10 @@ class JoinClient:
         return self._chosen_cluster_id
 
     async def check_cluster(self, cluster_id: str) -> None:
-        """Wait until a target belongs to this cluster. Raises WrongPeer if none does, and another cluster has a quorum."""
+        """Wait until a node at --join belongs to the cluster `cluster_id`.
+
+        Raises WrongPeer if none of them does, and another cluster at those addresses has a quorum.
+        """
         if cluster_id == self._chosen_cluster_id:
             return
 
@@ -163,7 +179,7 @@ class JoinClient:
         await self._with_retries(attempt)
 
     async def _all_claims(self) -> dict[Address, ClusterClaim]:
-        """Return the claims of all targets that belong to a cluster."""
+        """Return what each node at --join reports about its cluster. Omit nodes that do not respond or have no cluster."""
 
         async def ask_one(target: Address) -> ClusterClaim | None:
             try:
@@ -172,7 +188,8 @@ class JoinClient:
                 return None
             if claim is not None:
                 return claim
-            # A proxy in front of the node may require a login for each request.
+            # `_claim_of` polls without credentials, but a proxy in front of the target may require them for every request. So
+            # fall back to /status, with credentials.
             status = await self._status_of(target)
             cluster_id, leader = status.body.get("cluster_id"), _member(status.body.get("leader"))
             if status.code == 200 and isinstance(cluster_id, str) and cluster_id:
@@ -186,7 +203,10 @@ class JoinClient:
         return {target: claim for target, claim in zip(self.targets, claims, strict=True) if claim is not None}
 
     def _only_working_cluster(self, claims: dict[Address, ClusterClaim]) -> tuple[str, list[Address]]:
-        """Return the name and the targets of the only cluster with a quorum. Raises _TemporaryError for none or several."""
+        """Return the fingerprint and the addresses of the only cluster in `claims` that has a quorum.
+
+        Raises _TemporaryError if no cluster has a quorum, or if several have one.
+        """
         targets: dict[str, list[Address]] = {}
         for target, claim in claims.items():
             if has_quorum(claim, claims.values()):
@@ -205,13 +225,13 @@ class JoinClient:
         return targets.popitem()
 
     def _prefer(self, targets: Sequence[Address]) -> None:
-        """Ask these targets first from now on, so that a join does not wait for addresses that do not respond."""
+        """Move these addresses to the front of `self.targets`, so that a join does not wait for unresponsive addresses first."""
         self.targets = (*targets, *(target for target in self.targets if target not in targets))
 
     async def _id_from(self, target: Address) -> str:
         answer = await self._answer(target, f"/v1/cluster/members/{quote(self._name, safe='')}/id", None)
         _check_login(target, answer)
-        if answer.code == 404:  # This member runs hraft 0.1, which knows only names.
+        if answer.code == 404:  # The target runs hraft 0.1, which has no separate member ids, so the name serves as the id.
             return self._name
         member_id = answer.body.get("id")
         if answer.code != 200 or not isinstance(member_id, str) or name_of(member_id) != self._name:
@@ -219,10 +239,11 @@ class JoinClient:
         return member_id
 
     async def find_members(self, cluster_id: str) -> Found:
-        """Ask every target once, at the same time, for the members of this cluster. Fails only with CancelledError."""
+        """Ask all nodes at --join once, concurrently, for the members of this cluster. Fails only with CancelledError."""
         answers = await self._ask_all(self._status_of)
-        #: The addresses that nodes report of others, and the more recent ones that they report of themselves.
+        #: The addresses that the responding nodes report for the voters of their cluster.
         reported_by_others: dict[str, str] = {}
+        #: The address that each responding node reports for itself. It takes precedence, because it is more recent.
         reported_by_itself: dict[str, str] = {}
         others, problems = [], []
         for target, answer in zip(self.targets, answers, strict=True):
@@ -239,31 +260,42 @@ class JoinClient:
         return Found({**reported_by_others, **reported_by_itself}, bool(reported_by_itself), ", ".join(others), tuple(problems))
 
     async def claim_of(self, target: Address) -> ClusterClaim | None:
-        """Return the claim of a target; None if it does not respond, or has no cluster. Fails only with CancelledError."""
+        """Return what the node at `target` reports about its cluster, or None if it does not respond or has no cluster.
+
+        Fails only with CancelledError.
+        """
         try:
             return await self._claim_of(target)
         except _TemporaryError:
             return None
 
     async def _claim_of(self, target: Address) -> ClusterClaim | None:
-        # An outdated address is asked for ever, and may have another owner by then. So it gets no credentials.
+        # Send this request without credentials. This node keeps polling an address even if it is outdated, and the address may
+        # then belong to someone else.
         answer = await self._answer(target, "/v1/discovery", None, self._ask_without_login)
         with suppress(msgspec.ValidationError):
             return msgspec.convert(answer.body.get("claim"), ClusterClaim)
-        # An earlier release, or a node that is too full to answer, still names its cluster.
+        # The response has no valid `claim`: the target runs an earlier release, or is at its connection limit. Its
+        # X-Hraft-Cluster header still identifies its cluster.
         cluster = "" if answer.body.get("code") == "stopping" else answer.cluster
-        if not cluster and answer.body.get("is_member") is True and (cluster_id := await self.cluster_id_at(target)):  # hraft 0.1
+        # A member without an X-Hraft-Cluster header runs hraft 0.1. Ask it for its cluster id, and compute the header's value
+        # from that id.
+        if not cluster and answer.body.get("is_member") is True and (cluster_id := await self.cluster_id_at(target)):
             cluster = cluster_name(cluster_id).decode()
         if not cluster:
             return None
         with suppress(_TemporaryError):
             check = await self._answer(target, "/readyz/leader", None, self._ask_without_login)
-            # Only the check itself says that there is no leader. An error of the node has a code.
+            # Only a 503 from the readiness check itself means that there is no leader. A 503 with a "code" in its body is some
+            # other error of the target.
             return ClusterClaim(cluster, has_leader=check.code != 503 or "code" in check.body)
         return ClusterClaim(cluster)
 
     async def cluster_id_at(self, target: Address, may_log_in: bool = True) -> str:
-        """Return the cluster id of a target; empty if it does not tell that. Fails only with CancelledError."""
+        """Return the cluster id of the node at `target`, or an empty string if the node does not report it.
+
+        The request carries credentials only if `may_log_in` is true. Fails only with CancelledError.
+        """
         cluster_id = (await self._status_of(target, None if may_log_in else self._ask_without_login)).body.get("cluster_id")
         return cluster_id[:64] if isinstance(cluster_id, str) else ""
 
@@ -274,7 +306,10 @@ class JoinClient:
             return JoinResponse(0, {"detail": str(error)})
 
     async def discover(self, bootstrap: Bootstrap) -> Decision:
-        """Repeat rounds of discovery until the decision is JOIN or BOOTSTRAP, and log from time to time what is missing."""
+        """Poll the nodes at --join until `bootstrap` decides to join a cluster or to create one, and return that decision.
+
+        While waiting, log the reason from time to time.
+        """
         next_log_seconds = self._clock.seconds()
         while True:
             replies = await self._ask_all(self._discovery_reply)
@@ -291,10 +326,11 @@ class JoinClient:
     async def _discovery_reply(self, target: Address) -> DiscoveryReply | None:
         try:
             answer = await self._answer(target, "/v1/discovery", None)
-        except _TemporaryError:  # The next round asks again.
+        except _TemporaryError:  # `discover` retries in its next round.
             return None
         if answer.body.get("code") in _ERRORS_OF_MEMBERS:
-            # The status alone is not enough: a proxy in front of a node that is not up yet returns 404, too.
+            # These errors come only from a cluster member. Check the error code and not the HTTP status, because a proxy also
+            # returns 404 while the node behind it is not up yet.
             return DiscoveryReply("", "", is_member=True)
         if answer.code != 200:
             return None
@@ -304,18 +340,24 @@ class JoinClient:
             return None
 
     async def ask_to_join(self, has_empty_log: Callable[[], bool], cluster_id: str) -> None:
-        """Send join requests to the targets that belong to this cluster, until one is accepted. Raises ChangeRefused."""
+        """Send join requests to the nodes at --join that belong to this cluster, until one is accepted. Raises ChangeRefused."""
 
         async def ask_one(target: Address) -> None:
             status = await self._status_of(target)
-            # A node of another cluster may refuse the login, too. That must not end the start.
+            # Treat a rejected login as fatal only if the target may belong to this cluster. A node of another cluster may reject
+            # the credentials as well, and that must not abort the startup.
             if status.cluster in ("", cluster_name(cluster_id).decode()):
                 _check_login(target, status)
             if status.body.get("cluster_id") != cluster_id:
                 raise _TemporaryError("it belongs to another cluster" if status.code == 200 else status.reason)
-            # An earlier request whose response was lost may have made this node a member, and the leader now sends it entries.
-            # It must not be rejected as a voter that lost its disk. So report whether the log is empty now, and retry if the
-            # first entries arrived after the request was sent (D19).
+            # The cluster rejects a voter that joins with an empty log, because such a voter has lost its disk. This race can make
+            # a new node look the same:
+            #
+            # 1. A previous join request made this node a member, but the response was lost.
+            # 2. This node sends another request, which states that its log is empty.
+            # 3. The leader's first entries arrive, and the request is rejected.
+            #
+            # So check the log anew for each request, and retry a rejected request if entries have arrived since it was sent.
             was_empty = has_empty_log()
             request = {"addr": self._raft_address, "id": self.member_id, "empty_log": was_empty, **self._role}
             answer = await self._answer(target, "/join", request)
@@ -352,7 +394,7 @@ class JoinClient:
         return answer
 
     async def _ask_all(self, ask_one: Callable[[Address], Coroutine[Deferred[Any], Any, T]]) -> list[T]:
-        """Ask all targets at the same time. Raises the first error of `ask_one`."""
+        """Call `ask_one` for all targets concurrently, and return the results in order. Raises the first error that occurs."""
         asking = [Deferred.fromCoroutine(ask_one(target)) for target in self.targets]
         try:
             return await gatherResults(asking, consumeErrors=True)
@@ -360,7 +402,10 @@ class JoinClient:
             error.subFailure.raiseException()
 
     async def _ask_in_turn(self, targets: Sequence[Address], ask_one: Callable[[Address], Awaitable[T]]) -> T:
-        """Return the first result that one of these targets gives. Raises _TemporaryError with the reasons of all."""
+        """Call `ask_one` for one target after another, and return the first successful result.
+
+        If all targets fail temporarily, raises _TemporaryError with the reason for each.
+        """
         reasons = []
         for target in targets:
             try:
@@ -370,7 +415,7 @@ class JoinClient:
         raise _TemporaryError("; ".join(reasons))
 
     async def _with_retries(self, attempt: Callable[[], Awaitable[T]]) -> T:
-        """Retry after each temporary error, with growing pauses."""
+        """Call `attempt` and return its result. Retry after each _TemporaryError, with exponential backoff."""
         pause_seconds = FIRST_PAUSE_SECONDS
         while True:
             try:
@@ -388,7 +433,7 @@ class JoinClient:
 
 
 def _member(document: object) -> tuple[str, str] | None:
-    """Read the id and raft address of a member from a status document."""
+    """Return the id and the Raft address from a member's entry in a /status response, or None if the entry is invalid."""
     if not isinstance(document, dict):
         return None
     node_id, address = document.get("id"), document.get("address")
@@ -396,7 +441,10 @@ def _member(document: object) -> tuple[str, str] | None:
 
 
 def _check_login(target: Address, answer: JoinResponse) -> None:
-    """Raise ChangeRefused if authentication failed. A retry would fail too, and count as another failed login."""
+    """Raise ChangeRefused if the target rejected this node's credentials, or the host name in the request.
+
+    Such a request is not retried: the retry would fail too, and would count as another failed login.
+    """
     if answer.code == 401 or answer.body.get("code") == "forbidden":
         advice = "pass a file with the user:password or token of an admin with --join-auth"
         raise ChangeRefused(f"{target} rejected the join: {answer.reason}; {advice}")
@@ -405,7 +453,7 @@ def _check_login(target: Address, answer: JoinResponse) -> None:
 
 
 def ask_over_http(caller: Caller) -> Ask:
-    """Return a function that sends each request once, with a timeout."""
+    """Return an `Ask` function that sends its HTTP requests through `caller`, with a timeout and without retries."""
 
     async def ask(target: Address, path: str, document: dict[str, Any] | None) -> JoinResponse:
         request, seconds = Request("GET", path), STATUS_TIMEOUT_SECONDS
@@ -414,7 +462,7 @@ def ask_over_http(caller: Caller) -> Ask:
             request, seconds = Request("POST", path, "", headers, msgspec.json.encode(document)), ANSWER_TIMEOUT_SECONDS
         response = await caller.exchange(url_of(str(target)), request, seconds, seconds)
         if response.headers.get("content-type", "").startswith("text/plain"):
-            # A Raft port replies with the address of the HTTP port.
+            # The target may be a Raft port by mistake. Its plain text reply names the HTTP port, so keep the text for the log.
             text = response.body[:_TEXT_BYTES].decode("utf-8", "replace")
             return JoinResponse(response.status, {"detail": " ".join(text.split())})
         return JoinResponse(response.status, problem_document(response), response.headers.get("x-hraft-cluster", ""))

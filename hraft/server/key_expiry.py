@@ -1,9 +1,14 @@
-"""Expiry of keys with a time to live: the leader tells the store the time, and the store keeps the deadlines.
+"""Expires keys that have a time to live (TTL).
 
-The time of the store must never pass faster than real time, or a key would end early. A node knows that a time was read from a
-leader's clock before this node applied it. So it continues from the last time that it has applied, by its own clock, and a new
-leader loses nothing. Only after a restart does it lose the time since the last `AdvanceTime`. A leader keeps its own count for
-the whole term, because it would lose the duration of each commit otherwise.
+The store keeps the deadlines of these keys, but reads no clock. It has its own time instead, which the leader advances by writing
+`AdvanceTime` entries to the log.
+
+The store's time must never pass faster than real time, or a key would expire early. The time in an entry was read from the
+leader's clock before any node applied that entry. So each node can safely take the last time that it applied, and count on from
+there with its own clock. A new leader therefore loses no time. Only a restarted node loses the time since the last `AdvanceTime`.
+
+A leader keeps counting from the same starting point for its whole term. If it started over from each entry that it applied, it
+would lose the duration of each commit.
 """
 
 from __future__ import annotations
@@ -22,9 +27,11 @@ from hraft.kv.leases import Lease
 from hraft.kv.store import KeyValueStore
 from hraft.node import Applied, NodeService
 
-#: While there are deadlines, the time is written at least this often. A restart of all nodes loses at most that much.
+#: While any key has a deadline, the leader writes the current time to the log at least this often. So a restart of all nodes sets
+#: the store's time back by at most this much.
 LONGEST_INTERVAL_SECONDS = 2.0
-#: It is not written more often than this for new keys or the next deadline, however many there are.
+#: The minimum interval at which the leader writes the current time to the log for new keys or for the next deadline, however many
+#: keys there are.
 SHORTEST_INTERVAL_SECONDS = 0.1
 RETRY_SECONDS = 0.5
 
@@ -32,15 +39,19 @@ _log = Logger()
 
 
 class KeyExpiry:
-    """Follows the time of the store on every node, and advances it while its node leads. Observes the node."""
+    """Tracks the store's time, by which keys with a TTL expire, and advances that time while the node is the leader.
+
+    It registers as an observer of the node, which then calls `leading` and `applied`.
+    """
 
     def __init__(self, clock: IReactorTime, node: NodeService, store: Callable[[], KeyValueStore]) -> None:
         self._clock = clock
         self._node = node
         self._store = store
         self._term: int | None = None
-        #: The last time of the store, and what this node's clock showed when that time was 0.
+        #: The last `AdvanceTime` command from which `_origin_seconds` was computed.
         self._time: AdvanceTime | None = None
+        #: The reading of this node's clock that corresponds to time 0 of the store.
         self._origin_seconds = 0.0
         self._changes_count = -1
         self._next: IDelayedCall | None = None
@@ -49,7 +60,7 @@ class KeyExpiry:
         node.observe(self)
 
     def remaining_seconds(self, lease: Lease) -> float:
-        """Return the time that is left of a lease whose deadline the store keeps."""
+        """Return the seconds until a lease expires. Only for leases of keys with a TTL, whose deadlines are in the store."""
         if lease.deadline_ms == NOT_STARTED:
             return float(lease.ttl_seconds)
         seconds = self._origin_seconds + lease.deadline_ms / 1000 - self._clock.seconds()
@@ -81,22 +92,23 @@ class KeyExpiry:
     # --- the leader ------------------------------------------------------------------------------
 
     def _due_at(self) -> float | None:
-        """Return when the store needs the time next, by this node's clock; None if it has no deadlines."""
+        """Return when to propose the next `AdvanceTime` entry, by this node's clock, or None if no key has a deadline."""
         store = self._store()
         deadlines, next_ms = store.deadlines, store.deadlines.next_ms
         soonest = self._proposed_at + SHORTEST_INTERVAL_SECONDS
-        if next_ms is not None and next_ms < deadlines.time.time_ms:  # One entry could not end them all.
+        # Some keys are overdue, because the last entry could not expire all of them. Propose the next entry immediately.
+        if next_ms is not None and next_ms < deadlines.time.time_ms:
             return -inf
         if deadlines.has_unstarted and store.keeps_deadlines:
             return soonest
         if next_ms is None:
             return None
-        # A key expires in the millisecond after its deadline, and one more covers the rounding.
+        # Add 2 ms: one because a key expires in the millisecond after its deadline, and one to allow for rounding.
         expires_at = self._origin_seconds + (next_ms + 2) / 1000
         return max(soonest, min(expires_at, self._proposed_at + LONGEST_INTERVAL_SECONDS))
 
     def _schedule(self) -> None:
-        """Schedule the next time, unless one is being proposed, which will schedule it."""
+        """Set the timer for the next `AdvanceTime` proposal. While a proposal is pending, leave that to `_proposed`."""
         due_at = None if self._is_proposing else self._due_at()
         if due_at is None:
             return
@@ -109,11 +121,12 @@ class KeyExpiry:
 
     def _propose(self) -> None:
         self._next = None
-        if self._due_at() is None:  # The last key was deleted meanwhile.
+        if self._due_at() is None:  # The last key with a TTL was deleted after the timer was set.
             return
         self._is_proposing, self._proposed_at = True, self._clock.seconds()
         command = AdvanceTime(int((self._proposed_at - self._origin_seconds) * 1000))
-        # Not `submit`: the time of one leader must not reach the log in the term of another.
+        # Use `propose`, because `submit` could forward the command to a new leader. A time that this leader measured must not
+        # enter the log in another leader's term.
         self._node.propose(encode_command(command, self._node.feature_level)).addBoth(self._proposed, self._term)
 
     def _proposed(self, outcome: Applied | Failure, term: int | None) -> None:

@@ -1,18 +1,22 @@
-"""Expiry of leases: the store contains the leases, and the leader measures by its own clock when each one expires.
+"""Expires leases. The store contains the leases, and the leader measures with its own clock when each one expires.
 
-On the leader, every lease has a deadline: its TTL after it was granted, after this node was elected, or after the last
-keep-alive. The leader ends expired leases with an entry of the log (`ExpireLeases`), so all nodes end them at the same index.
+The leader keeps a deadline for every lease. The deadline is one TTL after the latest of these events: the lease was granted, this
+node was elected, or a keep-alive arrived. The leader ends expired leases with an `ExpireLeases` log entry, so all nodes end them
+at the same log index.
 
-After a successful keep-alive, a lease exists for at least its TTL from the time of the request, even if the leader changes:
+After a successful keep-alive, a lease exists for at least its TTL from the time of the request, even if the leader changes. These
+are the reasons:
 
-- The leader first confirms its leadership with a round of heartbeats that begins after the request arrived, and only then
-  responds. If another leader had been elected before, the round would not be confirmed.
-- A later leader starts with new deadlines for all leases, counted from its first entry, which is later than the request.
-- Entries of earlier leaders that end leases come before that first entry. They were applied already, or never will be. A lease
-  that this leader is ending cannot be kept alive; it is either gone, or ended again a moment later.
-- A deposed leader may still propose to end leases, but its entries are never committed, and it drops all deadlines.
+- Before the leader responds, it confirms its leadership with a round of heartbeats that begins after the request arrived. That
+  round would fail if another leader had already been elected.
+- A later leader sets new deadlines for all leases. It counts them from its first log entry, which comes after the request.
+- Any `ExpireLeases` entry of a previous leader precedes the current leader's first entry. So it has already been applied, or
+  never will be.
+- A keep-alive fails for a lease whose expiry the current leader has proposed. That lease is either gone, or its expiry is
+  proposed again a moment later.
+- A deposed leader may still propose to end leases, but its entries are never committed, and it drops all its deadlines.
 
-The leases of keys with a time to live end by the time of the store instead (`hraft.server.key_expiry`), from feature level 2 on.
+From feature level 2 on, this module does not time the leases of keys with a TTL; `hraft.server.key_expiry` expires those.
 docs/http-api.md#leases describes how late a lease may end.
 """
 
@@ -40,20 +44,23 @@ from hraft.node import Applied, NodeService, ReadLevel
 from hraft.server.key_expiry import KeyExpiry
 from hraft.turn_share import APPLY_TURN_SECONDS
 
-#: Leases that one entry ends.
+#: The maximum number of leases that one `ExpireLeases` log entry ends.
 LEASES_ENDED_COUNT = 1_000
 LEASE_RETRY_SECONDS = 0.5
 
 
 _log = Logger()
-#: How many deadlines of revoked leases may accumulate before they are removed.
+#: The leader removes the deadlines of revoked leases once it has more deadlines than twice the number of leases plus this margin.
 _REVOKED_COUNT = 1_000
-#: With more leases than this, a check that has found nothing is not repeated within this time.
+#: With more than _MANY_LEASES_COUNT leases, the leader waits at least _CHECK_SECONDS after a check that found no expired lease.
 _MANY_LEASES_COUNT, _CHECK_SECONDS = 1_000, 0.05
 
 
 class LeaseTimes(msgspec.Struct, frozen=True):
-    """The time of a lease, as measured by the leader. `remaining_seconds` is 0 while it is being ended."""
+    """The TTL and the remaining time of a lease, as measured by the leader.
+
+    `remaining_seconds` is 0 once the leader has proposed to end the lease.
+    """
 
     lease: int
     ttl_seconds: int
@@ -74,24 +81,28 @@ _answers = msgspec.json.Decoder(LeaseTimes)
 
 
 class _Leadership:
-    """The deadlines in one term of this leader. `due` contains each lease once, at its deadline or an earlier one."""
+    """The lease deadlines that this node keeps during one term as the leader.
+
+    `deadlines` maps each lease id to its deadline. `due` is a heap of (time, lease id) that contains each lease once. A
+    keep-alive updates only `deadlines`, so the time in the heap may be earlier than the real deadline.
+    """
 
     __slots__ = ("changes_count", "deadlines", "due", "ending", "is_forgetting", "newest", "not_before", "undecided")
 
     def __init__(self) -> None:
         self.deadlines: dict[int, float] = {}
         self.due: list[tuple[float, int]] = []
-        #: Leases whose end was proposed.
+        #: The leases for which this leader has proposed an `ExpireLeases` entry.
         self.ending: set[int] = set()
-        #: Those of them for which an entry is in the log that may be committed at any time.
+        #: The leases in `ending` whose proposal has an unknown outcome: its entry may still be committed at any time.
         self.undecided: set[int] = set()
-        #: The last known lease. Later ones have higher ids.
+        #: The highest lease id that this leader has seen. Leases that are granted afterwards have higher ids.
         self.newest = 0
-        #: Whether `_forget_ended` is in progress, and has a part of `due`.
+        #: Whether `_forget_ended` is running. While it runs, the items that it has not checked yet are missing from `due`.
         self.is_forgetting = False
         #: `KeyValueStore.lease_changes_count` when the deadlines were last updated.
         self.changes_count = -1
-        #: The earliest time of the next check.
+        #: The earliest time at which to check for expired leases again.
         self.not_before = 0.0
 
     def is_running(self, lease: int) -> bool:
@@ -99,7 +110,13 @@ class _Leadership:
 
 
 class LeaseClock:
-    """Ends expired leases while its node leads. Observes the node."""
+    """Renews leases, and ends expired leases while its node is the leader.
+
+    Any node can call `keep_alive` and `times`, which send the request to the leader. The leader keeps a deadline for each lease
+    in memory, and sets a timer for the earliest one. When leases expire, it proposes an `ExpireLeases` log entry.
+
+    This object registers as an observer of the node, which then calls `leading` and `applied`.
+    """
 
     def __init__(
         self,
@@ -109,9 +126,10 @@ class LeaseClock:
         *,
         after_renewals: Callable[[Callable[[], None]], None] = lambda function: function(),
     ) -> None:
-        """`store` returns the node's present store. Needed only if its state machine wraps the store.
+        """`store()` returns the node's current store. Pass it only if the node's state machine is a wrapper around the store.
 
-        `after_renewals` calls a function when the keep-alives that wait in this node have reached `keep_alive`.
+        `after_renewals(function)` must call `function` once the keep-alive requests that are queued in this node have been passed
+        to `keep_alive`. This keeps a lease from expiring while its renewal is waiting in a queue.
         """
         self._after_renewals = after_renewals
         self._clock = clock
@@ -135,8 +153,8 @@ class LeaseClock:
     def keep_alive(self, lease: int) -> Deferred[LeaseTimes]:
         """Renew a lease for its whole TTL, counted from when the leader receives the request.
 
-        Fails with LeaseNotFound; or with ProposalDropped while the lease is being ended, NotLeader, ReadFailed or OutcomeUnknown:
-        then repeat it.
+        Fails with LeaseNotFound if the lease does not exist. The caller should retry after the other failures: NotLeader,
+        ReadFailed, OutcomeUnknown, and ProposalDropped (the leader is in the process of ending the lease).
         """
         return self._ask(_KeepAlive(lease))
 
@@ -148,7 +166,7 @@ class LeaseClock:
         line = msgspec.json.encode(question)
 
         def repeat(failure: Failure) -> Deferred[bytes]:
-            """Ask the next leader, if this one was lost before it responded. It does no harm to renew a lease twice."""
+            """Retry with the next leader if the leader was lost before it responded. Renewing a lease twice is harmless."""
             failure.trap(OutcomeUnknown)
             return self._node.ask_leader(line)
 
@@ -157,19 +175,24 @@ class LeaseClock:
     # --- the leader answers ----------------------------------------------------------------------
 
     def _answer(self, question: bytes) -> Deferred[bytes]:
-        """Answer a request of this node or of a follower, while this node leads."""
+        """Handle a lease request on the leader. The request comes from this node or from a follower."""
         try:
             request = _questions.decode(question)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             return fail(BadCommand(f"invalid lease request: {error}"))
         arrived_at, leadership, lease = self._clock.seconds(), self._leadership, self._store().lease(request.lease)
         if isinstance(request, _KeepAlive) and lease is not None and leadership and leadership.is_running(request.lease):
-            # The lease must not end during the round of heartbeats. To end later is always safe.
+            # Extend the deadline right away, so that the lease cannot expire while `confirm_read` waits for a round of
+            # heartbeats. This is safe even if the confirmation fails, because a lease may always end late.
             leadership.deadlines[request.lease] = arrived_at + lease.ttl_seconds
         return self._node.confirm_read(ReadLevel.LINEARIZABLE).addCallback(self._confirmed, request, arrived_at)
 
     def _confirmed(self, _: int, request: _Question, arrived_at: float) -> bytes | Deferred[bytes]:
-        """Answer, now that this node led after the request arrived and has applied everything acknowledged before."""
+        """Return the response to a lease request, once `confirm_read` has succeeded.
+
+        At this point, the node has confirmed that it was the leader after the request arrived, and it has applied all writes that
+        were acknowledged before then.
+        """
         leadership = self._leadership
         if leadership is None:
             raise ReadFailed("the leader changed during the request; try again")
@@ -194,18 +217,21 @@ class LeaseClock:
         return msgspec.json.encode(LeaseTimes(request.lease, lease.ttl_seconds, remaining_seconds))
 
     def _has_deadline(self, lease: Lease) -> bool:
-        """Return whether the store keeps the deadline of a lease, and not this leader."""
+        """Return whether the deadline of a lease is kept in the replicated store, rather than in this leader's memory."""
         return lease.ends_without_keys and self._store().keeps_deadlines
 
     def _leases_after(self, lease: int) -> list[int]:
-        """Return the leases above this one whose time this leader measures."""
+        """Return the lease ids greater than `lease`, omitting leases whose deadlines are kept in the store."""
         store = self._store()
         return store.leases_after(lease, expiring_count=0 if store.keeps_deadlines else None)
 
     # --- notifications ---------------------------------------------------------------------------
 
     def leading(self, term: int | None) -> None:
-        """Start or drop all deadlines. Those of an earlier term are not continued, because another leader may have moved them."""
+        """Drop all deadlines, and set new ones if this node has become the leader (`term` is not None).
+
+        Deadlines from a previous term are never reused, because another leader may have extended them in the meantime.
+        """
         self._leadership = None
         self._is_proposing = False
         self.work.stop()
@@ -234,11 +260,11 @@ class LeaseClock:
             self._begin(self._forget_ended(leadership))
 
     def _begin(self, steps: Steps[None]) -> None:
-        """Run steps for as long as this node leads the present term."""
+        """Run the generator `steps` in the background. It is stopped when this node's term as the leader ends."""
         self.work.begin(steps).addErrback(lambda failure: _log.failure("internal error in lease expiry", failure))
 
     def _add_earlier(self, leadership: _Leadership, leases: list[int]) -> Steps[None]:
-        """Set the deadlines of leases from before this term."""
+        """Set the deadlines of the leases that were granted before this node became the leader."""
         for lease in leases:
             if lease not in leadership.deadlines and self._store().lease(lease) is not None:
                 self._add(leadership, lease)
@@ -252,14 +278,14 @@ class LeaseClock:
             leadership.newest = granted
 
     def _add(self, leadership: _Leadership, granted: int) -> None:
-        """Give a lease its whole time to live from now on."""
+        """Set the deadline of the lease with the id `granted` to one full TTL from now."""
         lease = self._store().lease(granted)
         assert lease is not None
         leadership.deadlines[granted] = self._clock.seconds() + lease.ttl_seconds
         heappush(leadership.due, (leadership.deadlines[granted], granted))
 
     def _forget_ended(self, leadership: _Leadership) -> Steps[None]:
-        """Remove the deadlines of leases that were revoked early."""
+        """Remove the deadlines of leases that were revoked before they expired."""
         unchecked, leadership.due = deque(leadership.due), []
         while unchecked:
             due = unchecked.popleft()
@@ -274,7 +300,7 @@ class LeaseClock:
     # --- ending ----------------------------------------------------------------------------------
 
     def _schedule(self, leadership: _Leadership) -> None:
-        """Schedule the next check, unless a proposal is pending, which will schedule it."""
+        """Set the timer for the next expiry check. While a check or a proposal is pending, its completion sets the timer."""
         has_ended_keys = self._store().ended_keys_count > 0
         if self._is_proposing or not (leadership.due or has_ended_keys):
             return
@@ -302,7 +328,8 @@ class LeaseClock:
             and leadership.due[0][0] > self._clock.seconds()
             and not self._store().ended_keys_count
         ):
-            # Most deadlines have moved when they are due. With many leases, a turn of the reactor for each would add up.
+            # Delay the next check, so that it handles many leases at once. Most leases have been renewed by the time they come
+            # due in the heap, and a separate event loop iteration for each of them would be expensive.
             leadership.not_before = self._clock.seconds() + _CHECK_SECONDS
         self._end_unless_renewed(leadership, [], 0.0)
 
@@ -321,13 +348,17 @@ class LeaseClock:
             self._schedule(leadership)
 
     def _take_expired(self, leadership: _Leadership) -> Steps[list[int]]:
-        """Return at most as many expired leases as one entry may end. They may have been renewed since."""
+        """Pop expired leases from the `due` heap and return their ids, at most as many as one log entry may end.
+
+        This generator can be paused, so a returned lease may have been renewed in the meantime.
+        """
         store, now = self._store(), self._clock.seconds()
         expired: list[int] = []
         while leadership.due and leadership.due[0][0] <= now and len(expired) < LEASES_ENDED_COUNT:
             _, candidate = heappop(leadership.due)
             lease = store.lease(candidate)
-            if lease is None or self._has_deadline(lease):  # The feature level may have been raised in this term.
+            # The lease is gone, or the store has taken over its deadline because the feature level was raised during this term.
+            if lease is None or self._has_deadline(lease):
                 del leadership.deadlines[candidate]
             elif leadership.deadlines[candidate] > now:
                 heappush(leadership.due, (leadership.deadlines[candidate], candidate))
@@ -337,9 +368,9 @@ class LeaseClock:
         return expired
 
     def _end(self, leadership: _Leadership, leases: list[int]) -> None:
-        """Propose an entry that ends these leases, and removes the next keys of leases that ended before.
+        """Propose a log entry that ends these leases. The entry also deletes some keys that remain from leases that have ended.
 
-        From now on they cannot be kept alive, unless it is certain that the entry was dropped.
+        From now on, keep-alives for these leases fail, unless it becomes certain that the entry was dropped.
         """
         leadership.ending.update(leases)
         self._is_proposing = True
@@ -348,7 +379,7 @@ class LeaseClock:
 
     def _proposed(self, outcome: Applied | Failure, leadership: _Leadership, leases: list[int]) -> None:
         if leadership is not self._leadership:
-            return  # The next leader decides.
+            return  # This node's term as the leader is over. The next leader decides when these leases expire.
         self._is_proposing = False
         if isinstance(outcome, Failure):
             leadership.not_before = self._clock.seconds() + LEASE_RETRY_SECONDS

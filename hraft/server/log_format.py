@@ -1,4 +1,7 @@
-"""Formats the log of a node: readable text, or one JSON object per line for log collectors. For systemd, with priorities."""
+"""Formats a node's log messages as readable text, or as one JSON object per line for log collectors.
+
+If the log goes to the systemd journal, each line is prefixed with its syslog priority.
+"""
 
 from __future__ import annotations
 
@@ -28,16 +31,17 @@ TEXT, JSON = "text", "json"
 
 #: The priorities of syslog(3) by level.
 _PRIORITIES: Final = {"debug": 7, "info": 6, "warn": 4, "error": 3, "critical": 2}
-#: Messages of Twisted about ports and signals. `log_legacy` has those of its older logging API.
+#: The logger namespaces in which Twisted reports details such as ports and signals. `log_legacy` is the namespace of its older
+#: logging API.
 _DETAILS: Final = ("twisted", "log_legacy")
 
 
 def log_observer_factory(
     log_format: str, level: Any, environment: Mapping[str, str] = os.environ
 ) -> Callable[[Any], ILogObserver]:
-    """Return the function that creates the log observer for an open file.
+    """Return a function that takes an open file and creates the log observer that writes to it.
 
-    With the level info, Twisted's own messages of that level are omitted.
+    If `level` is info, Twisted's own info messages are omitted.
     """
     predicate = LogLevelFilterPredicate(level)
     if level is LogLevel.info:
@@ -59,14 +63,17 @@ def log_observer_factory(
 
 
 def as_text(event: LogEvent, time_format: str = "%Y-%m-%dT%H:%M:%S%z") -> str:
-    """Return the time, the level if it is not info, and the message. Further lines, of a traceback, are indented."""
+    """Format an event as its time, its level (unless that is info) and its message.
+
+    Continuation lines, such as those of a traceback, are indented.
+    """
     text = _as_plain_text(event)
     level = event["log_level"].name
     return text and f"{formatTime(event['log_time'], time_format)} {'' if level == 'info' else level.upper() + ' '}{text}"
 
 
 def as_terminal_text(event: LogEvent) -> str:
-    """Return the same with a short time."""
+    """Format an event like `as_text`, but with only the time of day as its timestamp."""
     return as_text(event, "%H:%M:%S")
 
 
@@ -85,7 +92,10 @@ def as_json(event: LogEvent) -> str:
 
 
 def with_priority(line_of: Callable[[LogEvent], str]) -> Callable[[LogEvent], str]:
-    """Add the prefix of sd-daemon(3) to each line, for example <4> for a warning, which the journal removes."""
+    """Wrap a formatter so that each line begins with its sd-daemon(3) priority, for example <4> for a warning.
+
+    The systemd journal reads this prefix and removes it.
+    """
 
     def prefixed(event: LogEvent) -> str:
         prefix = f"<{_PRIORITIES[event['log_level'].name]}>"
@@ -101,12 +111,12 @@ def _as_plain_text(event: LogEvent) -> str:
 
 @provider(ILogFilterPredicate)
 def _unless_stopped_twice(event: LogEvent) -> Any:
-    """Omit the traceback that Twisted logs for another signal while the node is stopping."""
+    """Filter out the ReactorNotRunning traceback that Twisted logs if a second signal arrives while the node is stopping."""
     failure = event.get("log_failure")
     return PredicateResult.no if failure is not None and failure.check(ReactorNotRunning) else PredicateResult.maybe
 
 
 def _is_journal(file: Any, environment: Mapping[str, str]) -> bool:
-    """Return whether this file is the one that systemd has connected to its journal, according to systemd.exec(5)."""
+    """Return whether `file` is connected to the systemd journal. systemd.exec(5) describes this check."""
     status = os.fstat(file.fileno())
     return environment.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}"

@@ -1,4 +1,4 @@
-"""How much memory this process may use, and how a node divides it among the store, the log and the buffers of clients."""
+"""Finds the memory limit of this process, and divides that memory among the store, the log and the client buffers."""
 
 from __future__ import annotations
 
@@ -13,54 +13,63 @@ from hraft import limits
 from hraft.operating_system.processes import memory_limits_bytes
 
 _MIB = 1024 * 1024
-#: A follower that receives a snapshot has two stores. The third share is for what the allocator cannot return.
+#: The memory must hold this many times the size of the store. A follower holds two stores while it receives a snapshot, and the
+#: third share covers freed memory that the allocator cannot return to the system.
 _STORE_COPIES_COUNT = 3
-#: The interpreter, and the history and the sessions of the store, whose limits are the same on all nodes.
+#: The memory set aside for the interpreter, and for the store's history and sessions. It is a constant because the limits on
+#: history and sessions are the same on all nodes.
 _FIXED_BYTES = 160 * _MIB
-#: Beyond the memory of a small node, there is one connection for each of these amounts.
+#: The connection limit is one connection for every _CONNECTION_BYTES of memory beyond the first _SMALL_NODE_BYTES.
 _SMALL_NODE_BYTES, _CONNECTION_BYTES = 1024 * _MIB, 64 * 1024
 
 
 class MemoryShares(msgspec.Struct, frozen=True):
-    """Upper bounds for the parts of a node that grow. Each part also has a limit of its own, which may be lower."""
+    """Divides `memory_bytes` into upper bounds for the parts of a node that can grow.
+
+    Each part also has a limit of its own, which may be lower.
+    """
 
     memory_bytes: int
-    #: Whether the files of the log and the snapshots are in memory, too (--inmem).
+    #: Whether the log and snapshot files are kept in memory instead of on disk (--inmem).
     has_files: bool = False
 
     @property
     def quota_bytes(self) -> int:
-        """The largest store that is safe, in whole MiB."""
+        """The largest size of the store that safely fits into memory, in bytes, rounded down to whole MiB."""
         rest_bytes = self.memory_bytes - _FIXED_BYTES - min(self.memory_bytes // 3, 1024 * _MIB)
         safe_bytes = max(rest_bytes // _STORE_COPIES_COUNT, self.memory_bytes // 32) // (4 if self.has_files else 1)
         return max(1, safe_bytes // _MIB) * _MIB
 
     @property
     def log_bytes(self) -> int:
-        """The entries between two snapshots."""
+        """The maximum total size of the log entries between two snapshots."""
         return self.memory_bytes // 24
 
     @property
     def buffer_bytes(self) -> int:
-        """The requests and responses of all clients."""
+        """The maximum total size of the buffered requests and responses of all clients."""
         return self.memory_bytes // 12
 
     @property
     def connections_count(self) -> int:
-        """The connections of clients."""
+        """The maximum number of client connections."""
         return max(limits.HTTP_CONNECTIONS_LEAST_COUNT, (self.memory_bytes - _SMALL_NODE_BYTES) // _CONNECTION_BYTES)
 
 
 def memory_limit_bytes(root: Path = Path("/")) -> int:
-    """Return the lowest limit of the machine, the control groups and the process. `root` contains proc and sys."""
+    """Return the lowest of the memory limits of the machine, the cgroups and the process.
+
+    `root` is the directory in which to look for proc/ and sys/.
+    """
     found = [sys.maxsize, *_cgroup_limits(root), *memory_limits_bytes()]
     return min(limit for limit in found if limit > 0)
 
 
 def _cgroup_limits(root: Path) -> Iterator[int]:
-    """Yield the limits of this process's control group and of its parents, in cgroups v1 and v2.
+    """Yield the memory limits of this process's cgroup and of its ancestors, for both cgroups v1 and v2.
 
-    In a container, the root of the hierarchy may be the own group, under a path that does not exist there.
+    In a container, the path in /proc/self/cgroup may not exist, because the process's own cgroup is mounted as the root of the
+    hierarchy. Its limit is still found, because the root is one of the ancestors.
     """
     try:
         lines = (root / "proc/self/cgroup").read_text("utf-8", "surrogateescape").splitlines()

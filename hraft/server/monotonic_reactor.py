@@ -1,4 +1,4 @@
-"""Monotonic time for a node in an application whose reactor follows the wall clock, as Twisted's do by default (X1)."""
+"""Gives a node monotonic time inside an application whose reactor uses the wall clock, as Twisted's do by default."""
 
 from __future__ import annotations
 
@@ -11,22 +11,28 @@ from twisted.python.runtime import seconds as wall_clock_seconds
 
 
 def with_monotonic_time(reactor: Any) -> Any:
-    """Return a reactor that measures with a monotonic clock, and leave this one as it is. One with its own clock is returned."""
+    """Return a wrapper around `reactor` that uses a monotonic clock. The reactor itself is not modified.
+
+    If the reactor already uses a clock other than the wall clock, return it unwrapped.
+    """
     return _MonotonicReactor(reactor) if reactor.seconds is wall_clock_seconds else reactor
 
 
 class _MonotonicReactor:
-    """The reactor of the application, except for its time.
+    """A proxy for the application's reactor whose `seconds` and timers use the monotonic clock.
 
-    A timer never fires early, so no jump of the wall clock shortens a lease or an election timeout. But only the reactor can
-    wake the process: if the wall clock is set back, the timers that are pending fire late by that step, like the application's.
+    Each timer is backed by a timer of the real reactor, which is set again if it fires too soon. So a timer never fires early,
+    and a jump of the wall clock cannot shorten a lease or an election timeout.
+
+    A timer can fire late, however, because only the real reactor can wake the process. If the wall clock is set back, pending
+    timers are delayed by that amount, just like the application's own timers.
     """
 
     seconds = staticmethod(time.monotonic)
 
     def __init__(self, reactor: Any) -> None:
         self._reactor = reactor
-        #: For each pending call, the timer of the reactor that wakes it.
+        #: Maps each pending call to the timer of the real reactor that triggers it.
         self._timers: dict[DelayedCall, Any] = {}
 
     def __getattr__(self, name: str) -> Any:

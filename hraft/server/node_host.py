@@ -1,7 +1,7 @@
-"""A process that runs one new node after the other, so that tests of applications do not start Python for each of them.
+"""A process that runs new nodes one after another, so that application tests need not start Python for each node.
 
-Each line on stdin is a JSON list: the file for the log, and the options of `twist hraft`. An empty list only stops the node. The
-process ends with stdin.
+Each line on stdin is a JSON list: the path of the log file, followed by the options of `twist hraft`. The line stops the current
+node and starts a new one. An empty list only stops the current node. The process exits when stdin is closed.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class _Host:
         self._lock = DeferredLock()
 
     def take(self, line: bytes) -> None:
-        """Handle a line of stdin, after those before it."""
+        """Handle a line from stdin, once all previous lines have been handled."""
         self._lock.run(lambda: Deferred.fromCoroutine(self._replace(json.loads(line)))).addErrback(
             lambda failure: end_at_once(failure.getErrorMessage())
         )
@@ -59,7 +59,7 @@ class _Host:
 
 
 def main() -> None:
-    """Run the process."""
+    """Run the nodes that the lines on stdin describe, until stdin is closed."""
     from twisted.internet import reactor
 
     installed: Any = reactor
@@ -69,7 +69,9 @@ def main() -> None:
     host = _Host(installed)
 
     def read() -> None:
-        with open(0, "rb", buffering=0) as lines:  # Without a buffer, whose lock would disturb the end of the interpreter.
+        # Read stdin unbuffered. This daemon thread would hold the lock of a buffered file, which interferes with interpreter
+        # shutdown.
+        with open(0, "rb", buffering=0) as lines:
             for line in lines:
                 installed.callFromThread(host.take, line)
         installed.callFromThread(installed.stop)

@@ -25,13 +25,13 @@ _STARTED = re.compile(r"hraft started successfully, listening on (\S+)")
 class NodeProcess:
     """A node in its own process. It keeps its data and its URL when it is stopped or killed and started again.
 
-    As a context manager, it is started and stopped. `options` are those of `twist hraft`. Port 0 selects a free port at the first
-    start. The output of the process is appended to `log_path`, next to the data directory. The node ends with the process that
-    started it, even if that is killed.
+    Used as a context manager, the node starts on entry and stops on exit. `options` are command line options of `twist hraft`.
+    Port 0 selects a free port at the first start. The output of the process is appended to `log_path`, next to the data
+    directory. The node exits when the process that started it ends, even if that process is killed.
 
-    To share the data among the tests of a module, write a fixture with `with NodeProcess(directory) as node: yield node`, and
-    pass `node.url` to its clients. With pytest-twisted, use `TwistedClient`: `BlockingClient` refuses to block the thread of the
-    reactor.
+    To share one node and its data among the tests of a module, write a fixture with `with NodeProcess(directory) as node: yield
+    node`, and pass `node.url` to the clients. With pytest-twisted, use `TwistedClient`, because `BlockingClient` refuses to block
+    the reactor thread.
     """
 
     def __init__(self, directory: Path, *options: str, http_port: int = 0, raft_port: int = 0) -> None:
@@ -96,7 +96,7 @@ class NodeProcess:
             self._process.wait()
 
     def stop(self) -> None:
-        """End the process in an orderly way: the node transfers its leadership and completes pending requests."""
+        """Stop the process gracefully: the node transfers its leadership and completes pending requests."""
         self.terminate()
         if self._process is not None and not _has_ended(self._process, STOP_TIMEOUT_SECONDS):
             self.kill()
@@ -108,10 +108,11 @@ class NodeProcess:
 
 
 def _python(module: list[str], log: IO[bytes], stdin: int) -> subprocess.Popen[bytes]:
-    """Start a module in a new process, which ends with this one."""
+    """Run a Python module in a child process that exits when this process ends. `module` is its name and its arguments."""
     environment = dict(os.environ)
-    # The package may be a checkout that is not installed. Python searches PYTHONPATH before its own library, so site-packages
-    # must not be in it: old backports there, such as `dataclasses`, would replace the real modules.
+    # Add the directory that contains hraft to the child's PYTHONPATH, because hraft may be a checkout that is not installed. Skip
+    # this if the directory is site-packages: Python searches PYTHONPATH before the standard library, so old backports in
+    # site-packages, such as `dataclasses`, would shadow the standard modules.
     root = Path(__file__).resolve().parent.parent.parent
     if root not in [Path(each).resolve() for each in (*site.getsitepackages(), site.getusersitepackages())]:
         environment["PYTHONPATH"] = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(root)]))
@@ -119,13 +120,13 @@ def _python(module: list[str], log: IO[bytes], stdin: int) -> subprocess.Popen[b
 
 
 class NodeHost:
-    """A process for the nodes of many tests, one after the other. It starts with the first of them."""
+    """Manages one child process that runs the nodes of many tests, one after another. The first `run` starts the process."""
 
     def __init__(self) -> None:
         self._process: subprocess.Popen[bytes] | None = None
 
     def run(self, options: list[str], log: IO[bytes]) -> subprocess.Popen[bytes]:
-        """Begin to run a new node, after the last one has stopped. Return the process."""
+        """Have the host process stop its current node and start a new one. Return the process without waiting for the node."""
         line = json.dumps([log.name, *options])
         if not self._send(line):
             self.close()
@@ -135,28 +136,28 @@ class NodeHost:
         return self._process
 
     def release(self, process: subprocess.Popen[bytes]) -> None:
-        """Stop the node of this process, which may be one of its own."""
+        """Stop the node that runs in `process`. The shared host process keeps running, but any other process is killed."""
         if process is self._process and process.poll() is None:
-            resume(process)  # A test may have suspended it.
+            resume(process)  # A test may have suspended the process.
             self._send("[]")
         else:
             process.kill()
             process.wait()
 
     def _send(self, line: str) -> bool:
-        """Return whether there is a process that receives the line."""
+        """Write a line to the stdin of the host process. Return False if that process is not running, or the write fails."""
         if self._process is None or self._process.poll() is not None:
             return False
         assert self._process.stdin is not None
         try:
             self._process.stdin.write(line.encode() + b"\n")
             self._process.stdin.flush()
-        except OSError:  # On Windows, a broken pipe is EINVAL.
+        except OSError:  # Catch more than BrokenPipeError, because Windows reports a broken pipe as EINVAL.
             return False
         return True
 
     def close(self) -> None:
-        """End the process."""
+        """Kill the host process."""
         process, self._process = self._process, None
         if process is not None:
             process.kill()
@@ -164,7 +165,10 @@ class NodeHost:
 
 
 class HostedNode(NodeProcess):
-    """A node that begins in the process of a host. After `kill` or `stop`, it continues in its own."""
+    """A node that first runs in the shared process of a `NodeHost`.
+
+    When it is restarted after `kill` or `stop`, it runs in a process of its own.
+    """
 
     def __init__(self, directory: Path, host: NodeHost) -> None:
         super().__init__(directory)
@@ -178,13 +182,13 @@ class HostedNode(NodeProcess):
         return self._host.run(options, log)
 
     def release(self) -> None:
-        """End the node. The process of the host remains for the next one."""
+        """Stop the node, but leave the shared host process running for the next node."""
         if self._process is not None:
             self._host.release(self._process)
 
 
 def _has_ended(process: subprocess.Popen[bytes], timeout_seconds: float) -> bool:
-    """Wait for the end of a process, and return whether it came within the timeout."""
+    """Wait for a process to exit, and return whether it exited within the timeout."""
     try:
         process.wait(timeout_seconds)
     except subprocess.TimeoutExpired:

@@ -1,6 +1,7 @@
-"""Options of `twist hraft` from the previews. They keep their meaning, are not in `--help`, and log a warning.
+"""Deprecated options of `twist hraft` from the preview releases.
 
-This file has everything about them except the place where `hraft.server.options` calls it.
+These options still work, but they log a warning and are not listed in `--help`. All code for them is in this module, apart from
+the calls in `hraft.server.options`.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from twisted.python import usage
 from hraft.net.certificates import CertificateFiles
 from hraft.server.settings import NodeSettings
 
-#: What to use instead of each option.
+#: Maps each deprecated option to the advice that its warning gives.
 INSTEAD: Final = {
     "http-cert": "use --cert",
     "http-key": "use --key",
@@ -37,7 +38,7 @@ _HTTP: Final = ("http-cert", "http-key", "http-ca", "http-client-ca")
 _BETWEEN_NODES: Final = ("raft-cert", "raft-key", "raft-ca")
 _TODAYS: Final = ("cert", "key", "cacert", "client-cacert")
 
-#: The lowest and highest value of each number.
+#: The lowest and highest allowed value of each numeric option.
 _NUMBERS: Final = {
     "heartbeat-interval": (20, 20_000),
     "snapshot-log-mib": (1, 1024 * 1024),
@@ -45,23 +46,25 @@ _NUMBERS: Final = {
     "backup-keep": (1, 1_000_000),
     "check-interval": (0, 365 * 24 * 3600),
 }
-#: An election timeout had at least this many heartbeats.
+#: --heartbeat-interval is capped so that at least this many heartbeats fit into an election timeout, as earlier releases
+#: required.
 _HEARTBEATS_PER_ELECTION_TIMEOUT: Final = 3
 
 _log = Logger()
 
 
 def names_in(words: Sequence[str]) -> list[str]:
-    """Return the old options in a command line, as `getopt` expects them.
+    """Return the deprecated options that occur in a command line, in the format of `getopt`'s long options.
 
-    The parser must know only those that are used. Otherwise abbreviations of today's options would become ambiguous.
+    Unused deprecated options are omitted. If the parser accepted all of them, abbreviations of the current options would become
+    ambiguous.
     """
     used = {word.partition("=")[0] for word in words}
     return [name if name in _FLAGS else f"{name}=" for name in INSTEAD if f"--{name}" in used]
 
 
 def warn(names: Iterable[str]) -> None:
-    """Log what to use instead of each option."""
+    """Log a warning for each of these deprecated options, with advice on what to use instead."""
     for name in names:
         _log.warn("--{name} is an option of an earlier release; {instead}", name=name, instead=INSTEAD[name])
 
@@ -69,9 +72,11 @@ def warn(names: Iterable[str]) -> None:
 def certificates(
     path: Callable[[str], str | None],
 ) -> tuple[CertificateFiles, CertificateFiles, CertificateFiles] | None:
-    """Return the files for the HTTP port, between nodes, and for --join; None without old options for certificates.
+    """Return the TLS files from the deprecated --http-* and --raft-* options, or None if none of those options is used.
 
-    Both ports had options of their own. `path` returns the path in an option. Raises UsageError.
+    The result has the files for the HTTP port, for connections between nodes, and for requests to the nodes at --join. Earlier
+    releases had separate options for the two ports. `path(name)` returns the path that was passed to an option, or None. Raises
+    UsageError.
     """
     old = {name: path(name) for name in (*_HTTP, *_BETWEEN_NODES)}
     used = [name for name, file in old.items() if file is not None]
@@ -95,7 +100,7 @@ def certificates(
 
 
 def tuned(settings: NodeSettings, old: Mapping[str, str]) -> NodeSettings:
-    """Return the settings with the numbers of old options. Raises UsageError."""
+    """Return a copy of `settings` with the deprecated numeric options in `old` applied. Raises UsageError."""
     numbers = {name: _number(name, text) for name, text in old.items() if name in _NUMBERS}
     timing, policy = settings.timing, settings.snapshot_policy
     if "heartbeat-interval" in numbers:

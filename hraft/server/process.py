@@ -1,4 +1,8 @@
-"""Settings of the process: monotonic time, open files, signals and memory; the log file; reactor stalls; immediate exit."""
+"""Process-wide utilities for a node.
+
+This module configures the process (monotonic time, file descriptors, signals and memory), writes log files without blocking,
+measures reactor stalls, and exits immediately after a fatal error.
+"""
 
 from __future__ import annotations
 
@@ -28,35 +32,41 @@ from hraft.operating_system import IS_LINUX
 from hraft.operating_system.files import O_BINARY
 from hraft.operating_system.processes import open_files_limit
 
-#: Which delay of the reactor counts as a stall, and which one is logged.
+#: A reactor delay of at least this duration counts as a stall in the metrics.
 STALL_SECONDS = 0.05
+#: A reactor delay of at least this duration is also logged as a warning.
 STALL_TOLD_SECONDS = 0.5
-#: The wall clock has jumped if it moves by this much more or less than the monotonic clock between two looks.
+#: The wall clock counts as having jumped if its offset from the monotonic clock changes by this much between two checks.
 CLOCK_JUMP_SECONDS = 3.0
-#: Log lines that are buffered while nothing reads the log.
+#: The maximum number of log lines that are buffered while writes to the log block. Further lines are dropped.
 LOG_BACKLOG_LINES_COUNT = 1000
 _LOG_WRITE_BYTES = 32 * 1024
 
 
-#: FD_SETSIZE: the number of files that select(2) supports.
+#: FD_SETSIZE: the number of file descriptors that select(2) supports.
 _SELECT_FILES_COUNT = 1024
-#: Thresholds of the garbage collector. Python's default of 700 young objects is less than the number of clients. A collection of
-#: the middle generation visits ten times as many objects, and must fit into a turn. A full one comes after a million objects.
-#: They only apply while the node has few clients (`hraft.server.garbage`).
+#: The arguments for `gc.set_threshold`. They apply only while the node has few clients (see `hraft.server.garbage`).
+#:
+#: - The young generation is collected after 4,000 new objects. Python's default of 700 is less than the number of clients that a
+#:   node can have.
+#: - A collection of the middle generation visits ten times as many objects, and must fit into one event loop iteration.
+#: - A full collection runs after a million new objects.
 _GC_THRESHOLDS = (4_000, 10, 25)
-#: Options of glibc's mallopt(3). Larger blocks than _OWN_PAGES_BYTES get their own pages, which return to the system when freed.
-#: Up to _FREE_BYTES may stay free at the end of the heap.
+#: The numbers of glibc's mallopt(3) parameters M_TRIM_THRESHOLD, M_MMAP_THRESHOLD and M_ARENA_MAX.
 _TRIM_THRESHOLD, _MMAP_THRESHOLD, _ARENA_MAX = -1, -3, -8
+#: The values for mallopt(3). A block larger than _OWN_PAGES_BYTES gets its own pages, which return to the system when the block
+#: is freed. glibc keeps up to _FREE_BYTES of free memory at the end of the heap.
 _OWN_PAGES_BYTES, _FREE_BYTES = 128 * 1024, 4 * 1024 * 1024
-#: How long an ending process waits for its last log lines. A busy machine needs time to start a thread.
+#: How long an exiting process waits until its last log lines are written. The time is generous because a busy machine can be slow
+#: to start a thread.
 LAST_WORDS_SECONDS = 5.0
 
 
 def use_monotonic_time(reactor: Any) -> None:
-    """Make the reactor's timers use the monotonic clock (X1). Must be called before any timer is set, or raises RuntimeError.
+    """Make the reactor's timers use the monotonic clock. Raises RuntimeError if a timer has already been set.
 
-    Twisted's timers use the wall clock. A change of it would start elections on all nodes, or stop heartbeats. A reactor with a
-    clock of its own, as in tests, is not changed.
+    By default, Twisted's timers use the wall clock, so setting that clock would start elections on all nodes, or stop heartbeats.
+    A reactor that already has a different clock, as in tests, is left unchanged.
     """
     if reactor.seconds is not wall_clock_seconds:
         return
@@ -69,7 +79,7 @@ def use_monotonic_time(reactor: Any) -> None:
 
 
 def files_count(reactor: Any) -> int:
-    """Return the number of files that this process may open and this reactor supports."""
+    """Return how many file descriptors this process can use, given both its own limit and that of the reactor."""
     return min(open_files_limit(), _SELECT_FILES_COUNT if isinstance(reactor, SelectReactor) else sys.maxsize)
 
 
@@ -84,22 +94,25 @@ def reload_on_hangup(reactor: Any, reload: Callable[[], object]) -> None:
 
 
 def settle_memory() -> None:
-    """Exclude all present objects from garbage collection, and collect the others less often.
+    """Exclude all existing objects from garbage collection, and collect new objects less often.
 
-    A full collection visits every container object and stops the process meanwhile. Modules and classes alone are 250,000 objects
-    that are never freed. The objects of a request are freed by reference counting.
+    A full collection visits every container object, and pauses the process while it does so. Modules and classes alone account
+    for 250,000 objects that are never freed. The objects of a request need no collection, because reference counting frees them.
     """
-    # Without a collection before it: that would cost a twentieth of a start, and finds a few dozen objects.
+    # Do not collect garbage before freezing. That would add 5 % to the startup time, and free only a few dozen objects.
     gc.freeze()
     gc.set_threshold(*_GC_THRESHOLDS)
 
 
 def return_memory() -> None:
-    """Make glibc return the memory of large messages and entries to the system when they are freed.
+    """Make glibc return the memory of large messages and log entries to the system when they are freed.
 
-    By default, glibc raises its threshold for separate pages when a large block is freed. Later blocks of that size go onto the
-    heap, which becomes fragmented. And each thread gets its own heap, which takes 64 MiB of the address space, and whose free
-    memory the others cannot use.
+    This overrides two defaults of glibc:
+
+    - It raises its mmap threshold whenever a large block is freed. Later blocks of that size are then allocated on the heap,
+      which becomes fragmented.
+    - It gives each thread its own heap (arena). Each heap takes 64 MiB of address space, and other threads cannot use its free
+      memory.
     """
     if IS_LINUX:
         set_option = getattr(ctypes.CDLL(None), "mallopt", None)
@@ -110,10 +123,11 @@ def return_memory() -> None:
 
 
 def end_at_once(reason: str, finish_log: Callable[[float], object] = lambda _: None, status: int = 1) -> NoReturn:
-    """Write the reason to stderr, and end this process with this status without running exit handlers.
+    """Write `reason` to stderr, and exit immediately with `status`, without running exit handlers.
 
-    `finish_log(timeout_seconds)` waits until the log is written. The log and stderr may be on the disk that failed, so errors
-    are ignored, and the process ends after LAST_WORDS_SECONDS even if a write hangs.
+    `finish_log(timeout_seconds)` is called first to wait until the log is written. The reason for the exit may be a failed disk,
+    and the log and stderr may be on that disk. So write errors are ignored, and the process exits after LAST_WORDS_SECONDS even
+    if a write hangs.
     """
     try:
         thread = Thread(target=_write_last_words, args=(reason, finish_log), daemon=True)
@@ -124,7 +138,7 @@ def end_at_once(reason: str, finish_log: Callable[[float], object] = lambda _: N
 
 
 def _write_last_words(reason: str, finish_log: Callable[[float], object]) -> None:
-    # twist redirects sys.stderr to its log, which contains the reason already.
+    # Write to the original stderr. `twist` redirects `sys.stderr` to its log, which already contains the reason.
     stderr = sys.__stderr__
     with suppress(Exception):
         if stderr is not None:
@@ -135,20 +149,24 @@ def _write_last_words(reason: str, finish_log: Callable[[float], object]) -> Non
 class LogFile(io.TextIOBase):
     """A text file whose `write` never blocks and never raises, because a separate thread writes the lines.
 
-    Twisted writes its log in the reactor thread. A write that blocks there would stop Raft, and one that fails could keep a node
-    with a failed disk running (O7). Lines that exceed LOG_BACKLOG_LINES_COUNT or cannot be written are dropped and counted.
-    A file that was deleted is created again.
+    Twisted writes its log in the reactor thread. A write that blocked there, for example on a full pipe, would stop Raft. A write
+    that raised an exception could keep a node from exiting after its disk has failed.
+
+    Lines are dropped and counted if LOG_BACKLOG_LINES_COUNT lines are already queued, or if writing them fails. If the file is
+    deleted, it is created again.
     """
 
     def __init__(self, file: Any) -> None:
-        """`file` must be open. It is never closed here."""
-        self._file = file  # Without this reference, the garbage collector would close it.
+        """`file` must be open. This object never closes it."""
+        self._file = file  # Keep a reference, or garbage collection would close the file.
         self._descriptor: int = file.fileno()
-        #: None if the file cannot be reopened by name: the shell opened stdout and stderr.
+        #: The path for reopening the file. None for stdout, stderr and other files that this process did not open by name.
         self._path = None if file in (sys.stdout, sys.stderr) or isinstance(file.name, int) else os.path.abspath(file.name)
-        # Unlike Queue, this one allows a put in the middle of another, by a finalizer that writes to the log.
+        # `SimpleQueue.put` is reentrant, unlike `Queue.put`. That matters because a finalizer can write to the log in the middle
+        # of another `put`.
         self._jobs: SimpleQueue[bytes | Callable[[], object]] = SimpleQueue()
-        # These only grow, so that no lock is needed.
+        # Counts of lost lines: dropped because the queue was full, lost in a failed write, and already reported as lost. The
+        # counters are never reset, so the two threads need no lock for them.
         self._refused_count = 0
         self._failed_count = 0
         self._reported_count = 0
@@ -172,18 +190,19 @@ class LogFile(io.TextIOBase):
         return len(text)
 
     def finish(self, timeout_seconds: float) -> bool:
-        """Wait until the lines written so far are in the file. Return whether they were within the timeout."""
+        """Wait until all lines queued so far have been written to the file. Return False if the timeout expires first."""
         finished = Event()
         self._jobs.put(finished.set)
         return finished.wait(timeout_seconds)
 
     def reopen(self) -> None:
-        """Open the file again by its name, after logrotate has moved the old one. Returns at once."""
+        """Have the writer thread reopen the file by its path, as is needed after logrotate has moved it. Does not wait."""
         self._jobs.put(self._reopen)
 
     def _run(self) -> None:
         while True:
-            # After each write, this thread waits for the interpreter's lock. With one line at a time, it would fall behind.
+            # Write the queued lines in batches. This thread must reacquire the GIL after each write, so it would fall behind if
+            # it wrote one line at a time.
             lines, count = bytearray(), 0
             while isinstance(job := self._jobs.get(), bytes):
                 lines += job
@@ -207,7 +226,8 @@ class LogFile(io.TextIOBase):
         try:
             self._write_all(lines)
             lost_count = self._refused_count + self._failed_count - self._reported_count
-            # Not while lines are still being lost, or there would be such a report after each line.
+            # Report lost lines only once the queue is less than half full. While lines are still being dropped, a report would
+            # follow every line.
             if lost_count and self._jobs.qsize() < LOG_BACKLOG_LINES_COUNT // 2:
                 self._write_all(b"hraft: %d lines of this log were lost, because they could not be written\n" % lost_count)
                 self._reported_count += lost_count
@@ -219,14 +239,15 @@ class LogFile(io.TextIOBase):
             try:
                 data = data[os.write(self._descriptor, data) :]
             except BlockingIOError:
-                # Another process has made the pipe or the terminal that it shares with this one non-blocking.
+                # Wait until the file is writable. Another process that shares this pipe or terminal has made it non-blocking.
                 select.select([], [self._descriptor], [])
 
     def _reopen(self) -> None:
         if self._path is None or not stat.S_ISREG(os.fstat(self._descriptor).st_mode):
             return
         try:
-            mode = stat.S_IMODE(os.fstat(self._descriptor).st_mode)  # A new file is as private as the old one.
+            # If a new file is created, give it the permissions of the old one.
+            mode = stat.S_IMODE(os.fstat(self._descriptor).st_mode)
             opened = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | O_BINARY, mode)
         except OSError as error:
             self._write_lines(f"hraft: cannot reopen the log file, continuing with the old one: {error}\n".encode())
@@ -239,29 +260,32 @@ _log = Logger()
 
 
 class ReactorStalls:
-    """Measures how long the reactor thread was blocked. All clients and peers wait meanwhile (X2).
+    """Measures how long the reactor thread was blocked. All clients and peers have to wait during such a stall.
 
-    It uses the ticks of the node, so that no other timer wakes an idle process. The cause of a late tick may also be another
-    process that uses the CPU, or a process that was suspended. It also finds jumps of the wall clock, which `wall` returns.
+    A stall shows up as a delay of the node's periodic Raft tick. Using that tick avoids a separate timer, which would wake an
+    idle process. A tick can also be late because another process is using the CPU, or because this process was suspended.
+
+    If `wall` is given, it must return the wall clock time, and jumps of that clock are counted and logged.
     """
 
     def __init__(self, clock: IReactorTime, tick_seconds: float, wall: Callable[[], float] | None = None) -> None:
         #: The longest delay of a tick.
         self.longest_seconds = 0.0
-        #: Number and total duration of delays of at least STALL_SECONDS.
+        #: The number of ticks that were delayed by at least STALL_SECONDS.
         self.stalls_count = 0
+        #: The total delay of the ticks that `stalls_count` counts.
         self.stalled_seconds = 0.0
-        #: Number of jumps of the wall clock, on which certificates and the times in logs depend.
+        #: The number of wall clock jumps. They matter because certificate validation and log timestamps use the wall clock.
         self.clock_jumps_count = 0
         self._wall = wall
-        #: How far the wall clock was ahead of the other one at the last look.
+        #: How far the wall clock was ahead of the reactor's clock at the last check.
         self._ahead_seconds: float | None = None
         self._clock = clock
         self._tick_seconds = tick_seconds
         self._ticked_at: float | None = None
 
     def ticked(self) -> None:
-        """Measure the delay. Call this with each tick."""
+        """Record how late the current tick is. Call this on every Raft tick of the node."""
         if self._wall is not None:
             self._look_at_wall_clock(self._wall)
         previous, self._ticked_at = self._ticked_at, self._clock.seconds()
@@ -291,7 +315,7 @@ class ReactorStalls:
 
 @implementer(ILogObserver)
 class LogCounts:
-    """Counts the warnings and errors in the log of this process, by level, so that those without a metric are noticed, too."""
+    """Counts this process's logged warnings and errors by level, so that monitoring notices problems that have no metric."""
 
     def __init__(self) -> None:
         self.by_level = dict.fromkeys((LogLevel.warn.name, LogLevel.error.name, LogLevel.critical.name), 0)

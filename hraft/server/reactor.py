@@ -1,10 +1,11 @@
-"""How Twisted's epoll reactor passes events to the connections of a node.
+"""Replaces the event dispatch of Twisted's epoll reactor, so that clients cannot monopolize the event loop.
 
-Twisted handles all events in one turn, even if thousands of clients disconnect or can be written to. Here, clients have a share
-of the turn, and their other events wait. Those of other nodes, ports and threads never wait.
+Twisted handles all ready sockets in one event loop iteration, even if thousands of clients disconnect or become writable at once.
+With this module, client events have a time budget in each iteration, and the remaining ones are postponed. Events from other
+nodes, listening ports and threads are never postponed.
 
-Twisted also gives each event a logging context for its old logging API, which the node's log does not show. That costs more than
-ten function calls per event, so it is left out for the event that a node has most: a connection has data to read.
+Twisted also sets up a context for its old logging API around each event. The node's log does not show that context, and it costs
+more than ten function calls per event. So this module skips it for the most frequent event: a connection has data to read.
 """
 
 from __future__ import annotations
@@ -19,22 +20,28 @@ from hraft.http.http1 import HttpConnection
 from hraft.long_work import LongWork, Steps
 from hraft.turn_share import CONNECTIONS_TURN_SECONDS
 
-#: The private parts of Twisted that are used. CONTRIBUTING.md lists those of all libraries.
+#: The private attributes of Twisted's reactor that this module uses. CONTRIBUTING.md lists the private APIs that hraft uses from
+#: any library.
 _PRIVATE_NAMES = ("_poller", "_selectables", "_doReadOrWrite", "_disconnectSelectable")
 
-#: Events of one turn. `poll` allocates room for them in each call, and for more it would map and unmap pages.
+#: The maximum number of events in one event loop iteration. Each call of `poll` allocates a buffer for this many events. A larger
+#: buffer would require mapping and unmapping memory pages in every call.
 _EVENTS_COUNT = 8192
 
 _log = Logger()
 
 
 def dispatch_events_directly(reactor: Any) -> None:
-    """Replace how the reactor passes events to connections. Other reactors, and versions that differ, stay as they are."""
+    """Patch an epoll reactor so that client events have a time budget in each event loop iteration.
+
+    Do nothing for other reactors, or if this version of Twisted lacks the private attributes that the patch needs.
+    """
     if type(reactor).__name__ != "EPollReactor" or not all(hasattr(reactor, name) for name in _PRIVATE_NAMES):
         return
     poll, selectables, readable = reactor._poller.poll, reactor._selectables, select.EPOLLIN
 
-    #: The last event of each connection that waits. Until it is handled, the kernel reports it in every turn.
+    #: The latest epoll event of each connection whose handling was postponed. The kernel reports the event again in every event
+    #: loop iteration until it is handled.
     waiting: dict[Any, int] = {}
 
     def handle(selectable: Any, descriptor: int, event: int) -> None:
@@ -55,7 +62,8 @@ def dispatch_events_directly(reactor: Any) -> None:
     def handle_in_steps(clients: dict[int, Any]) -> Steps[None]:
         for descriptor, selectable in clients.items():
             event = waiting.pop(selectable)
-            if selectables.get(descriptor) is selectable:  # Otherwise, it was paused or closed meanwhile.
+            # Skip a connection that was paused or closed while its event was postponed.
+            if selectables.get(descriptor) is selectable:
                 handle(selectable, descriptor, event)
             yield
 
@@ -65,7 +73,7 @@ def dispatch_events_directly(reactor: Any) -> None:
         postponed: dict[LongWork, dict[int, Any]] = {}
         for descriptor, event in events:
             selectable = selectables.get(descriptor)
-            if selectable is None:  # An earlier event of this turn has removed it.
+            if selectable is None:  # The handler of an earlier event in this loop has removed the descriptor from the reactor.
                 continue
             if selectable in waiting:
                 waiting[selectable] = event
@@ -81,7 +89,7 @@ def dispatch_events_directly(reactor: Any) -> None:
 
 
 def _share_of(selectable: Any) -> LongWork | None:
-    """Return where the events of a client wait, or None if this is no client."""
+    """Return the work queue for the postponed events of a client connection, or None if `selectable` is not a client."""
     protocol = getattr(selectable, "protocol", None)
     while isinstance(protocol, ProtocolWrapper):
         protocol = protocol.wrappedProtocol

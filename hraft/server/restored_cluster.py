@@ -10,29 +10,33 @@ from hraft.storage.storage import PAST_TIME_INDEX
 
 
 class RestoredCluster:
-    """A restored cluster is in use once a client has written to it, or another node has joined it.
+    """Reports whether a cluster was created by a restore or a recovery, and whether it has been used since.
 
-    The answer comes from the log, and not from a flag of its own. A write is in the log before it is acknowledged, so the answer
-    is right after any crash, and also if an earlier release has run the node meanwhile. In case of doubt, a cluster is in use,
-    because then no node discards it.
+    A restored cluster counts as used once a client has written to it, or another node has joined it. This is derived from the
+    Raft log rather than from a separate flag. A write is in the log before it is acknowledged, so the result is correct after any
+    crash, and also if an earlier release has run the node in the meantime.
+
+    When in doubt, the cluster counts as used. That is the safe choice, because no node discards a used cluster in a split brain.
     """
 
     def __init__(self, node: NodeService, restored_index: int | None, has_directory: bool) -> None:
-        """`restored_index` is the last entry that the restore has written, or None if this node was not restored."""
+        """`restored_index` is the index of the last log entry that the restore wrote, or None if this node was not restored."""
         self._node = node
         self._has_record = restored_index is not None
         self._has_directory = has_directory
-        #: No client has written anything up to this entry. None if the cluster is in use.
+        #: The log index up to which the log is known to contain no client write since the restore. None if the cluster counts as
+        #: used.
         self._unused_index = restored_index
 
     def is_restored(self) -> bool:
-        """Return whether the cluster comes from a restore or a recovery. The operator is told that, but no decision uses it."""
-        # Only the restored node has the record. The other members have its log indexes, which were taken from the clock. A
-        # cluster without data directories starts with such indexes, too.
+        """Return whether the cluster comes from a restore or a recovery. The result is used only in reports to the operator."""
+        # Only the node that was restored has a record of the restore. The other members recognize it by the very high log
+        # indexes, which a restore derives from the current time. An in-memory cluster starts with such indexes as well, so they
+        # count only if the node has a data directory.
         return self._has_record or (self._has_directory and self._node.status().last.index > PAST_TIME_INDEX)
 
     def is_used(self) -> bool:
-        """Return False only for a restored cluster that has neither a client's write nor another member."""
+        """Return True unless this is a restored cluster that no client has written to and no other node has joined."""
         if self._unused_index is None:
             return True
         status = self._node.status()
@@ -45,7 +49,10 @@ class RestoredCluster:
         return False
 
     def _is_from_client(self, command: bytes) -> bool:
-        """Return False for the commands that a leader writes by itself, to expire the leases and keys of the backup."""
+        """Return whether a client may have sent this command.
+
+        Return False only for the commands that the leader writes on its own, to expire the restored leases and keys.
+        """
         if not isinstance(self._node.state_machine, KeyValueStore):
             return True
         try:

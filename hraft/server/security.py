@@ -1,5 +1,7 @@
 """The TLS certificates and the authentication of one node.
 
+These options set the certificate that the node presents, and the certificate authorities that verify the other side:
+
 connection                          own certificate     authorities
 HTTP port                           --cert, --key       --client-cacert (optional)
 between nodes, at both ends         --cert, --key       --cacert; or --raft-secret instead of certificates
@@ -43,17 +45,18 @@ from hraft.web.guard import Guard, Hosts
 if TYPE_CHECKING:
     from hraft.client.credentials import Credentials
 
-#: How often a node compares its authentication with that of the other members.
+#: How often a node checks whether authentication is enabled on some members but not on others.
 ACCESS_CHECK_SECONDS: Final = 5.0
 _NO_USERS: Final[Mapping[str, User]] = {}
-#: What clients can choose (ALPN), the preferred one first. Only those of etcd need HTTP/2, and offer nothing else.
+#: The protocols that the HTTPS port offers through ALPN, in order of preference. HTTP/1.1 comes first because only etcd clients
+#: need HTTP/2, and they offer no other protocol.
 TLS_PROTOCOLS = b"http/1.1", b"h2"
 
 _log = Logger()
 
 
 class NodeCertificates:
-    """The certificates of a node. `live` contains those that it presents; it is empty without TLS."""
+    """The TLS certificates of a node. `live` contains the certificates that the node presents, and is empty without TLS."""
 
     def __init__(self, reactor: Any, settings: NodeSettings) -> None:
         self._reactor = reactor
@@ -89,21 +92,30 @@ class NodeCertificates:
     # --- connections -----------------------------------------------------------------------------
 
     def under_http(self, factory: IProtocolFactory, is_busy: Callable[[], bool] = lambda: False) -> IProtocolFactory:
-        """Return the factory for the HTTP port, with TLS if it is enabled. Handshakes step back while it `is_busy`."""
+        """Return the factory for the HTTP port, wrapped in TLS if TLS is enabled.
+
+        While `is_busy()` returns True, new TLS handshakes get less CPU time, in favour of the clients that are connected.
+        """
         if self._http is None:
             return factory
         hint = http_hint("This port requires HTTPS. Use a URL that begins with https://")
         return Secured(factory, self._http.server_context, self._reactor, answer_to_plain=hint, is_busy=is_busy)
 
     def under_peers(self, factory: IProtocolFactory, http_address: str) -> IProtocolFactory:
-        """Return the factory for the Raft port, with TLS if it is enabled. HTTP clients are referred to `http_address`."""
+        """Return the factory for the Raft port, wrapped in TLS if TLS is enabled.
+
+        If a client sends plain HTTP to the TLS port by mistake, the response points it to `http_address`.
+        """
         if self._raft is None:
             return factory
         hint = http_hint(f"This is the Raft port of a hraft node. Its HTTP port is {url_of(http_address)}/")
         return Secured(factory, self._raft.server_context, self._reactor, answer_to_plain=hint)
 
     def peer_endpoint(self, address: str) -> IStreamClientEndpoint:
-        """Return the endpoint of a peer. With TLS, its certificate must match the host. Raises BadAddress."""
+        """Return the endpoint for connecting to another node. Raises BadAddress.
+
+        With TLS certificates, the other node's certificate must match the host in `address`.
+        """
         target = parse_advertised(address)
         endpoint = host_endpoint(self._reactor, target.host, target.port)
         if self._raft is None:
@@ -149,20 +161,27 @@ class NodeCertificates:
 
 
 def users_in(node: NodeService) -> Mapping[str, User]:
-    """Return the users of the cluster. An application with its own state machine has none."""
+    """Return the users in the node's replicated store. There are none if the application has its own state machine."""
     store = node.state_machine
     return store.users if isinstance(store, KeyValueStore) else _NO_USERS
 
 
 class ClusterUsers:
-    """Gives the users in the state of a node to its logins."""
+    """Keeps a node's `Logins` up to date with the users in the replicated store.
+
+    Before `Logins` checks credentials, it calls `_catch_up`. If the node's state may be too old, the login waits for a
+    linearizable read, which ensures that the node has applied all acknowledged changes to the users. Concurrent logins share one
+    such read.
+    """
 
     def __init__(self, node: NodeService, logins: Logins) -> None:
         self._node = node
         self._logins = logins
         self._users = _NO_USERS
-        #: Logins that wait for the read that is under way, and for the next one: the result of a read is as old as its start.
+        #: The logins that are waiting for the linearizable read in progress.
         self._waiting: list[Deferred[bool]] = []
+        #: The logins that arrived after that read began. They need the next read, because a read covers only the changes that
+        #: were made before it began.
         self._next: list[Deferred[bool]] = []
         self._has_just_failed = False
         self.applied()
@@ -170,7 +189,7 @@ class ClusterUsers:
         logins.follow(self._catch_up)
 
     def applied(self) -> None:
-        """Use the present users if they have changed."""
+        """Pass the store's users to `Logins` if they have changed. The node calls this after it has applied log entries."""
         users = users_in(self._node)
         if users is not self._users:
             self._users = users
@@ -180,10 +199,16 @@ class ClusterUsers:
         """Do nothing: the users do not depend on the leader."""
 
     def _catch_up(self, age_seconds: float) -> Deferred[bool] | None:
+        """Return None if the node's state is newer than `age_seconds`, and otherwise a Deferred that waits for an update.
+
+        The Deferred fires with True when the node is up to date, or with False if no leader confirms that.
+        """
         own_seconds = self._node.age_seconds()
         if own_seconds is not None and own_seconds < age_seconds:
             return None
-        if self._has_just_failed:  # The request has waited already, and is checked again, as each part of a batch is.
+        # This call comes from the callback of a login whose read has just failed. A request can be checked repeatedly, for
+        # example once for each part of a batch, and it should not wait for another read each time.
+        if self._has_just_failed:
             return succeed(False)
         waiting: Deferred[bool] = Deferred()
         self._next.append(waiting)
@@ -191,14 +216,18 @@ class ClusterUsers:
         return waiting
 
     def _confirm(self) -> None:
-        """Start the next read. There is only one at a time, so that clients without a login cannot use up those of the node."""
+        """Start a linearizable read for the logins in `_next`, unless one is in progress.
+
+        Only one read runs at a time, so that unauthenticated clients cannot exhaust the node's limit on pending reads.
+        """
         if self._next and not self._waiting:
             self._waiting, self._next = self._next, []
             self._node.confirm_read().addCallbacks(lambda _: True, lambda _: False).addCallback(self._caught_up)
 
     def _caught_up(self, is_confirmed: bool) -> None:
         waiting, self._waiting = self._waiting, []
-        if not is_confirmed:  # The next read would most likely take as long, and fail, too.
+        # Also fail the logins that are queued for the next read, which would most likely take just as long and then fail.
+        if not is_confirmed:
             waiting, self._next = waiting + self._next, []
         self._confirm()
         self._has_just_failed = not is_confirmed
@@ -217,14 +246,14 @@ class Access:
         # Separate threads: reading the user file may hang with its disk, and checking a password takes long.
         self._threads = tuple(WorkerThread(reactor, name) for name in ("users", "passwords"))
         self._comparing: LoopingCall | None = None
-        #: Sent with join requests.
+        #: The credentials from --join-auth, which this node sends with its join requests.
         self.credentials: Credentials | None = None
 
     def open(self) -> Guard:
-        """Read the credentials and the user file. Raises BadUserFile."""
+        """Read the --join-auth file and the user file, and return the `Guard` that checks HTTP requests. Raises BadUserFile."""
         settings = self._settings
         if settings.join_credentials_file is not None:
-            # Loads the whole client, which few nodes need.
+            # Imported here because the import loads the whole client package, which few nodes need.
             from hraft.client.credentials import read_credentials
 
             self.credentials = read_credentials(settings.join_credentials_file, "--join-auth")
@@ -233,21 +262,25 @@ class Access:
         if settings.user_file is not None:
             self._users = KeptUsers(self._reactor, settings.user_file, *self._threads)
             self._users.start()
-            # Until `report`, this node has none of the users of its cluster.
+            # The users in the replicated store are not available until `report` is called. Until then, every attempt to bring
+            # them up to date fails.
             self._users.logins.follow(lambda age_seconds: succeed(False))
         self._warn_of_an_open_port()
         hosts = Hosts(self._own_names(), settings.allowed_hosts, has_users=self._users is not None)
         return Guard(hosts, None if self._users is None else self._users.logins)
 
     def look(self) -> None:
-        """Check whether the user file has changed."""
+        """Reload the user file if it has changed."""
         if self._users is not None:
             self._users.look()
 
     def report(self, node: NodeService, identity_of: Callable[[str], PeerIdentity | None]) -> None:
-        """Raise alarms of this node while its user file cannot be used, and while only some members have users.
+        """Start using the users in the node's store, and start raising the node's alarms about authentication.
 
-        `identity_of` returns what a connected peer has sent in the handshake.
+        One alarm is active while the user file cannot be used. Another is active while authentication is enabled on only some of
+        the members.
+
+        `identity_of(member)` returns the identity that a connected peer sent in its handshake.
         """
 
         def report_file(problem: str) -> None:
@@ -296,7 +329,10 @@ class Access:
             )
 
     def _own_names(self) -> list[str]:
-        """Return every host in the options of this node. It may have several names, and is often among those at --join."""
+        """Return this machine's host name and every host in the node's options, as names that HTTP requests may use.
+
+        The --join hosts are included because a node can have several names, and --join often lists the node itself.
+        """
         settings = self._settings
         addresses = [each for each in (settings.http_listening, *settings.join_targets) if isinstance(each, Address)]
         return [place_of(settings.http_address), settings.raft_address, gethostname(), *(each.host for each in addresses)]

@@ -1,14 +1,17 @@
-"""Detects split brain: finds other clusters at the addresses in --join, and applies `hraft.server.split_brain_rule` to them.
+"""Detects split brain: finds other clusters at the addresses in --join, and applies `hraft.server.split_brain_rule`.
 
-A node polls each of its --join addresses for as long as it runs, because an address can change its owner. The response is the
-`ClusterClaim` of the node at that address. A claim of another cluster is a `Sighting`.
+A node polls each of its --join addresses for as long as it runs, because a different node can take over an address at any time.
+The response is a `ClusterClaim`, in which the polled node describes its cluster. If the claim describes another cluster, the
+polling node records it as a `Sighting`.
 
-The members of a cluster can have different addresses in --join, or none. So a node sends its sightings to all other members over
-the Raft port, and each member applies the rule to the sightings of all of them. In this way, the whole cluster pauses together.
-The response of a member says whether it serves, and so does its claim. In either way, a node in a rolling restart finds out that
-its cluster serves.
+The members of a cluster can have different addresses in --join, or none. So each node sends its sightings to all other members
+over the Raft port, and each member applies the rule to the sightings of all members. In this way, the whole cluster pauses (stops
+serving clients) together.
 
-A node only acts on addresses from the command lines of the members, so no request of a stranger can stop it.
+A member reports whether it is serving clients, both in its response to the sightings and in its claim. During a rolling restart,
+either report tells a restarted node that its cluster is already serving.
+
+A node acts only on addresses from the members' command lines, so a request from an outsider cannot stop it.
 """
 
 from __future__ import annotations
@@ -39,17 +42,20 @@ from hraft.web.admin.cluster import ClusterClaim
 if TYPE_CHECKING:
     from hraft.server.join_client import JoinClient
 
-#: How often a node polls an address that does not respond or belongs to another cluster, and shares its sightings.
+#: How often a node polls a --join address that does not respond or belongs to another cluster. It is also how often the node
+#: tells the other members about the other clusters that it has found.
 POLL_INTERVAL_SECONDS: Final = 1.0
-#: How often a node polls the address of another member. Polling once a second would add a tenth to its idle CPU time.
+#: How often a node polls a --join address that belongs to another member of its cluster. Polling once a second would raise the
+#: CPU usage of an idle node by 10 %.
 MEMBER_POLL_INTERVAL_SECONDS: Final = 5.0
-#: How often a node polls an address that has led to the node itself.
+#: How often a node polls a --join address that has turned out to be its own.
 SELF_POLL_INTERVAL_SECONDS: Final = 60.0
-#: The sightings of another member count for this time, unless that member sends new ones.
+#: Another member's report about other clusters expires after this time, unless that member sends a new report.
 SHARED_LIFETIME_SECONDS: Final = 3.0
-#: After its start, a node gives the other members this time to connect and to report that they serve. Meanwhile, it asks them
-#: at the shorter interval, and does not shut down.
+#: How long a starting node waits for the other members to connect and to report that they are serving clients. During this time,
+#: the node does not shut down because of another cluster.
 CONNECT_SECONDS: Final = 2.0
+#: How often a starting node asks the other members whether they are serving clients, during the first CONNECT_SECONDS.
 CONNECT_INTERVAL_SECONDS: Final = 0.05
 MANUAL: Final = "docs/recovery.md#two-clusters"
 
@@ -57,11 +63,11 @@ _log = Logger()
 
 
 class Sighting(msgspec.Struct, frozen=True):
-    """A node of another cluster, at an address in the --join of the member `seen_by`."""
+    """A record that a node of another cluster responded at `address`, one of the --join addresses of the member `seen_by`."""
 
     address: str
     claim: ClusterClaim
-    #: How messages refer to the other cluster.
+    #: The phrase for the other cluster in log and error messages, such as "a copy of this cluster".
     description: str
     seen_by: str
 
@@ -70,7 +76,13 @@ _sightings_decoder = msgspec.json.Decoder(list[Sighting])
 
 
 class SplitBrainMonitor:
-    """Pauses its node, resumes it or shuts it down because of other clusters, and raises the alarm `split_brain`."""
+    """Watches for other clusters at the --join addresses, and pauses, resumes or shuts down its node in response.
+
+    A paused node refuses clients, but still takes part in Raft. The monitor also raises the `split_brain` alarm.
+
+    The monitor polls each address in its own coroutine, and records a `Sighting` for each node of another cluster. It exchanges
+    these sightings with the other members. After each change, `_apply_rule` decides anew what the node does.
+    """
 
     def __init__(
         self,
@@ -81,10 +93,12 @@ class SplitBrainMonitor:
         paused: Callable[[], None],
         shut_down: Callable[[str, str | None], None],
     ) -> None:
-        """Create a monitor. The node serves no clients until `start` has been called, and has found that it may.
+        """Create a monitor. The node serves no clients until `start` has been called and the first check allows it.
 
-        `paused()` is called when the node begins to refuse clients. `shut_down(reason, superseded_by)` must end the process.
-        `superseded_by` names the other cluster if that is related, and so later starts must not serve either.
+        `paused()` is called when the node begins to refuse clients.
+
+        `shut_down(reason, superseded_by)` must end the process. If the other cluster comes from the same data, `superseded_by`
+        describes that cluster, and the node must not serve after a restart either. Otherwise `superseded_by` is None.
         """
         self._clock = clock
         self._node = node
@@ -102,9 +116,9 @@ class SplitBrainMonitor:
         #: The addresses in --join whose first poll has not ended yet.
         self._unpolled: set[Address] = set()
         self._own_sightings: dict[Address, Sighting] = {}
-        #: The sightings of each other member, and when they arrived.
+        #: Maps each other member to the nodes of other clusters that it has reported, and the time when its report arrived.
         self._shared_sightings: dict[str, tuple[list[Sighting], float]] = {}
-        #: The members that have not responded to the last request yet.
+        #: The members that have not yet responded to this node's last `ShareSightings` request.
         self._asked_members: set[str] = set()
         self._polling: list[Deferred[None]] = []
         self._timer: IDelayedCall | None = None
@@ -112,7 +126,11 @@ class SplitBrainMonitor:
         node._answer_sightings = self._receive
 
     def start(self, client: JoinClient | None, is_serving: bool) -> None:
-        """Poll the addresses of `client`, if there is one. `is_serving`: the node has just created or found its cluster."""
+        """Start monitoring, and poll the --join addresses through `client`, unless `client` is None.
+
+        Pass `is_serving=True` if the node has just created or found its cluster. The cluster then counts as serving clients
+        already.
+        """
         self._is_running = True
         self._has_served = is_serving
         self._unpolled = set() if client is None else set(client.targets)
@@ -122,7 +140,7 @@ class SplitBrainMonitor:
                 self._polling.append(Deferred.fromCoroutine(self._poll(client, target)).addErrback(self._failed))
 
     def stop(self) -> None:
-        """Poll no more. Requests that wait for the first decision are refused."""
+        """Stop polling. Client requests that are still waiting for the first split brain check are refused."""
         self._is_running = False
         for polling in self._polling:
             polling.cancel()
@@ -133,7 +151,7 @@ class SplitBrainMonitor:
             self._pause.decide(STOPPING)
 
     def claim(self) -> ClusterClaim:
-        """Return what this node reports to the nodes that poll it."""
+        """Return the description of this node's cluster that is sent to the nodes that poll this node."""
         node, status, sightings = self._node, self._node.status(), self._sightings()
         voters = status.configuration.voters
         is_voter = status.node_id in voters
@@ -155,16 +173,17 @@ class SplitBrainMonitor:
         )
 
     def _is_serving(self) -> bool:
-        """Return whether the cluster has served clients since this process started. That stays true during a pause.
+        """Return whether the cluster has served clients since this process started. A later pause does not reset the result.
 
-        Accepting requests is not enough. A node that has never had a leader has acknowledged nothing, so it is still starting.
+        Merely accepting requests does not count as serving. A node that has never had a leader has not acknowledged any request,
+        so it still counts as starting.
         """
         if not self._has_served and not self._pause.reason:
             self._has_served = self._node.counts().leader_changes_count > 0
         return self._has_served
 
     def _sightings(self) -> list[Sighting]:
-        """Return the sightings of this node, and then those of the other members."""
+        """Return all known nodes of other clusters: first those that this node found, then those that other members reported."""
         shared = [sighting for sightings, _ in self._shared_sightings.values() for sighting in sightings]
         return [*self._own_sightings.values(), *shared]
 
@@ -186,8 +205,9 @@ class SplitBrainMonitor:
                         self._has_served = True
                         self._apply_rule()
                 elif claim is not None:
-                    # The address may be that of a load balancer, which only leads to another node over a new connection. For a
-                    # sole voter, each other node behind that address is another cluster.
+                    # This node has reached itself. The address may be a load balancer, which picks another backend only for a new
+                    # connection, so close the connections. If this node is the only voter, keep polling such an address often,
+                    # because any other node behind it belongs to another cluster.
                     client.close_connections()
                     if not is_sole_voter(claim) or str(target) == self._node.http_address:
                         interval_seconds = SELF_POLL_INTERVAL_SECONDS
@@ -199,14 +219,18 @@ class SplitBrainMonitor:
 
     def _is_other_cluster(self, claim: ClusterClaim) -> bool:
         if claim.cluster == self._cluster and claim.voters_count != 1:
-            return False  # The usual case, without the cost of the own claim.
+            return False  # A shortcut for the usual case, which avoids the cost of `self.claim()`.
         return is_other_cluster(self.claim(), claim)
 
     async def _sighting(self, client: JoinClient, target: Address, claim: ClusterClaim, last: Sighting | None) -> Sighting:
-        """Return the sighting of another cluster. Ask for the id of that cluster only once, because that may need a login."""
+        """Return a `Sighting` for the node of another cluster at `target`. `last` is the previous sighting at that address.
+
+        The other cluster's id is requested only when the cluster is first seen, because the request may need a login.
+        """
         if last is not None and last.claim.cluster == claim.cluster:
             return msgspec.structs.replace(last, claim=claim)
-        # An unrelated node may be the new owner of an outdated address, so it gets no credentials.
+        # Send credentials only if the other cluster comes from the same data. An unrelated node may be a stranger that has taken
+        # over an outdated address.
         cluster_id = await client.cluster_id_at(target, may_log_in=is_related(self.claim(), claim))
         if cluster_id == self._node.cluster_id:
             description = "a copy of this cluster"
@@ -231,7 +255,10 @@ class SplitBrainMonitor:
     # --- the other members -----------------------------------------------------------------------
 
     def _tick(self) -> None:
-        """Exchange the sightings with the other members, and apply the rule. This repeats while there is anything to do."""
+        """Drop expired reports of other members, send this node's sightings to them, and decide whether the node may serve.
+
+        This method runs periodically while the node is still starting, or while any member sees another cluster.
+        """
         self._timer = None
         oldest = self._clock.seconds() - SHARED_LIFETIME_SECONDS
         self._shared_sightings = {member: shared for member, shared in self._shared_sightings.items() if shared[1] > oldest}
@@ -250,7 +277,7 @@ class SplitBrainMonitor:
         return [self._node.member_id(name) for name in names if name != self._node.node_id]
 
     def _share(self) -> None:
-        """Send the own sightings to all connected members. An empty list withdraws the earlier ones."""
+        """Send this node's sightings of other clusters to all connected members. An empty list withdraws those sent before."""
         request = ShareSightings(msgspec.json.encode(list(self._own_sightings.values())))
         for member in self._other_members():
             if member not in self._asked_members and self._transport.is_connected(member):
@@ -260,7 +287,8 @@ class SplitBrainMonitor:
     def _member_responded(self, response: ServingState | Failure, member: str) -> None:
         self._asked_members.discard(member)
         if isinstance(response, Failure):
-            # A member of an earlier release does not know the request. Such a member serves from its start on.
+            # A member that runs an earlier release rejects the request as unsupported. Count that member as serving, because
+            # those releases serve clients as soon as they start.
             is_serving = bool(response.check(PeerUnreachable)) and str(response.value) == UNSUPPORTED_REQUEST
         else:
             is_serving = response.is_serving
@@ -268,10 +296,11 @@ class SplitBrainMonitor:
         self._apply_rule()
 
     def _receive(self, member: str, request: ShareSightings) -> ServingState:
-        """Store the sightings of another member, and respond whether this node serves."""
+        """Store the sightings of other clusters that `member` has sent, and respond with whether this node is serving clients."""
         try:
             sightings = _sightings_decoder.decode(request.sightings)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):  # They are from a later release.
+        # Ignore sightings that cannot be decoded: a later release has sent them.
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             sightings = []
         if sightings:
             self._shared_sightings[member] = sightings, self._clock.seconds()
@@ -283,24 +312,28 @@ class SplitBrainMonitor:
     # --- applying the rule -----------------------------------------------------------------------
 
     def _apply_rule(self) -> None:
+        """Decide from all current sightings of other clusters whether the node serves clients, pauses or shuts down."""
         if not self._is_running:
             return
-        if self._node.removal is not None:  # It refuses all requests anyway, and belongs to no cluster.
+        # A removed node belongs to no cluster and refuses all requests anyway, so stop monitoring.
+        if self._node.removal is not None:
             self._pause.decide("")
             self._node.alarms.clear(SPLIT_BRAIN)
             self.stop()
             return
         own, sightings = self.claim(), self._sightings()
         claims = [each.claim for each in sightings]
-        # What is left of a related cluster without a quorum is ignored. Usually these are the old nodes after a restore.
+        # Ignore nodes of a cluster that comes from the same data but has no quorum. They are usually old nodes that are left over
+        # after a restore.
         others = [each for each in sightings if not is_related(own, each.claim) or has_quorum(each.claim, claims)]
         other = max(others, key=lambda each: action_for(own, each.claim), default=None)
         action = Action.SERVE if other is None else action_for(own, other.claim)
 
-        # A member may be about to report that the cluster serves, which would change the action.
+        # Just after startup, wait for the other members. One of them may be about to report that this cluster is serving clients,
+        # which would change `action`.
         is_connecting = not own.is_serving and self._clock.seconds() < self._connect_deadline and bool(self._other_members())
-        # A shutdown cannot be undone, so it waits for all open requests. That also gives the sighting to the members which
-        # cannot see the other cluster, and would serve otherwise.
+        # A shutdown cannot be undone, so first wait until the other members have responded and each address has been polled. The
+        # wait also lets the sighting reach the members that cannot see the other cluster themselves, and would keep serving.
         is_asking = bool(self._other_members()) and bool(self._asked_members or self._unpolled)
         if other is not None and action is Action.SHUT_DOWN and not is_connecting and not is_asking:
             self._end(own, other)
@@ -314,7 +347,7 @@ class SplitBrainMonitor:
         self._schedule_tick()
 
     def _report(self, own: ClusterClaim, other: Sighting | None, is_paused: bool) -> None:
-        """Pause or resume the node, and raise or end the alarm."""
+        """Pause or resume serving clients, and raise the split brain alarm, or clear it if `other` is None."""
         node, was_paused = self._node, own.is_paused
         if other is None:
             node.alarms.clear(SPLIT_BRAIN)
@@ -340,7 +373,7 @@ class SplitBrainMonitor:
         return f"{other.address} in {option} belongs to {other.description}"
 
     def _end(self, own: ClusterClaim, other: Sighting) -> None:
-        """Shut the node down, with a message that names the ways to continue."""
+        """Shut the node down because of the cluster in `other`, with a message that tells the operator how to proceed."""
         superseded_by = None
         if is_related(own, other.claim):
             superseded_by = f"{other.description} at {other.address}"
@@ -370,7 +403,7 @@ class SplitBrainMonitor:
 
 
 def _consequence(own: ClusterClaim, other: ClusterClaim, is_paused: bool) -> str:
-    """Return the end of the alarm's text: how the clusters are related, and whether this node serves."""
+    """Return the last part of the alarm message: whether the two clusters share their origin, and whether this node serves."""
     origin = "which comes from the same data" if is_related(own, other) else "which is unrelated"
     if not is_paused:
         return f"{origin}; this node keeps serving clients"

@@ -1,15 +1,20 @@
 """The rule for split brain: what a node does when another cluster responds at an address in --join. This module does no I/O.
 
-Each restore or recovery creates a new cluster, and the old one may still run or come back. The nodes cannot tell a necessary
-recovery from a restore by mistake. **So hraft never chooses between two clusters that both have writes. The operator does.**
+Each restore or recovery creates a new cluster, while the old cluster may still be running or may come back. The nodes cannot tell
+a necessary recovery from an accidental restore. **So hraft never chooses between two clusters that both have writes. The operator
+does.**
+
+The rule uses these terms:
 
 - Two clusters are *related* if they come from the same data.
-- A cluster is *in use*, unless it is a restored node that no client has written to, and that no other node has joined.
-- Two clusters *name each other* if each has seen a node of the other at an address in its --join.
+- A cluster is *in use*, unless it is a single restored node that no client has written to, and that no other node has joined.
+- Two clusters *name each other* if each has seen a node of the other cluster at one of its own --join addresses.
 
-A node only shuts down if its cluster has nothing to lose, or has not served since its start. A cluster that serves pauses at
-most, and only for a cluster that pauses as well. So one outdated address cannot stop production. The rule compares no log
-indexes and no clocks. docs/recovery.md#two-clusters has it as a table for operators.
+A node shuts down only if its cluster has no writes to lose, or has not served clients since the node started. A cluster that is
+in use and serving clients at most pauses, and only if the other cluster pauses as well. So a single outdated address cannot stop
+a production cluster.
+
+The rule compares neither log indexes nor clocks. docs/recovery.md#two-clusters presents it as a table for operators.
 """
 
 from __future__ import annotations
@@ -22,10 +27,10 @@ from hraft.web.admin.cluster import ClusterClaim
 
 
 class Action(IntEnum):
-    """What a node does because of another cluster. If there are several other clusters, the highest action applies."""
+    """What a node does when it finds another cluster. With several other clusters, the action with the highest value applies."""
 
     SERVE = 0
-    #: Refuse clients for as long as the other cluster is there.
+    #: Refuse clients for as long as the other cluster is present.
     PAUSE = 1
     SHUT_DOWN = 2
 
@@ -40,16 +45,21 @@ def is_sole_voter(claim: ClusterClaim) -> bool:
 
 
 def is_other_cluster(own: ClusterClaim, other: ClusterClaim) -> bool:
-    """Return whether a node belongs to another cluster. Two copies of a sole voter's directory are two clusters with one name."""
+    """Return whether the node that sent `other` belongs to a different cluster than this node.
+
+    Two processes that run copies of a single-voter data directory count as different clusters, although their cluster ids are
+    equal.
+    """
     if own.cluster != other.cluster:
         return True
     return own.life != other.life and is_sole_voter(own) and is_sole_voter(other)
 
 
 def has_quorum(claim: ClusterClaim, all_claims: Iterable[ClusterClaim]) -> bool:
-    """Return whether the cluster of a node has a leader, or enough running voters to elect one.
+    """Return whether the cluster that `claim` describes has a leader, or enough running voters to elect one.
 
-    The voters among `all_claims` count even if they are not connected to each other yet, as just after their start.
+    The cluster's voters in `all_claims` count as running even if they are not connected to each other yet, as is the case just
+    after they have started.
     """
     if claim.has_leader or claim.has_majority:
         return True
@@ -58,9 +68,14 @@ def has_quorum(claim: ClusterClaim, all_claims: Iterable[ClusterClaim]) -> bool:
 
 
 def action_for(own: ClusterClaim, other: ClusterClaim) -> Action:
-    """Return what this node does because of another cluster. Do not call this for a related cluster without a quorum."""
+    """Return what this node does when it finds the cluster `other`.
+
+    Do not call this function if `other` comes from the same data as this cluster and has no quorum. Ignore such a cluster
+    instead.
+    """
     if not is_related(own, other):
-        # A sole voter may have created its cluster only because --join was missing at its first start.
+        # A single voter that is still starting yields to an unrelated cluster. It may have created its own cluster by accident,
+        # because --join was missing at its first start.
         if is_sole_voter(own) and not own.is_serving:
             return Action.SHUT_DOWN
         return Action.SERVE
@@ -68,7 +83,8 @@ def action_for(own: ClusterClaim, other: ClusterClaim) -> Action:
     if not own.is_used:
         if other.is_used or _tie_break(other) > _tie_break(own):
             return Action.SHUT_DOWN
-        # The other node shuts down when it sees this one. If it cannot see this one, it starts to serve, and then it wins.
+        # Neither cluster has been used, and this node wins the tie-break, so the other node shuts down when it sees this node. If
+        # the other node cannot see this node, it starts to serve clients, which can make it the winner instead.
         return Action.SERVE if own.is_serving else Action.PAUSE
 
     is_split_brain = other.is_used and other.is_serving and own.cluster in other.rivals
@@ -82,9 +98,9 @@ def action_for(own: ClusterClaim, other: ClusterClaim) -> Action:
 
 
 def _tie_break(claim: ClusterClaim) -> tuple[bool, str, str]:
-    """Order two restored nodes that are not in use.
+    """Return the sort key that decides between two restored nodes that are both unused. The lower one shuts down.
 
-    The value of a process only rises, and each node compares an earlier value of the other node with its own present one. So
-    the two nodes never both find that they have lost.
+    The two nodes never both conclude that they have lost. The key of a process can only increase, and each node compares its own
+    current key with a key that the other node reported earlier.
     """
     return claim.is_serving, claim.cluster, claim.life

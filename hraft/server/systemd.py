@@ -16,18 +16,22 @@ from hraft.errors import printable
 
 #: How often the state of the node is checked.
 LOOK_SECONDS = 0.5
-#: While a node waits for the other nodes, each check extends systemd's startup timeout by this time.
+#: While the node is still waiting for other nodes at startup, each status check extends systemd's startup timeout by this time.
 MORE_TIME_SECONDS = 30
 
 _MICROSECONDS = 1_000_000
-#: systemd ignores a notification of more than 4,096 bytes.
+#: The exit reason is truncated to this size, because systemd ignores a notification of more than 4,096 bytes.
 _REASON_BYTES = 4000
 
 _log = Logger()
 
 
 class Condition(msgspec.Struct, frozen=True):
-    """The state of a node: whether it has started (it has a leader), whether it is alive, and a status text."""
+    """The state of a node, as reported to systemd.
+
+    `is_started` is true once the node has found a leader. `is_working` is true while its liveness checks pass. `words` is the
+    text that `systemctl status` shows.
+    """
 
     is_started: bool
     is_working: bool
@@ -35,7 +39,7 @@ class Condition(msgspec.Struct, frozen=True):
 
 
 class NotifySocket:
-    """The socket in NOTIFY_SOCKET: a path, or an abstract name with a leading @."""
+    """Sends notifications to systemd. `address` is the value of NOTIFY_SOCKET: a path, or an abstract name with a leading @."""
 
     def __init__(self, address: str) -> None:
         """Raises OSError or ValueError if the socket cannot be created."""
@@ -44,7 +48,10 @@ class NotifySocket:
         self._socket.setblocking(False)
 
     def send(self, message: str) -> bool:
-        """Send one datagram, and return whether it was sent. Never blocks: a supervisor that does not read must not stop Raft."""
+        """Send one datagram, and return whether it was sent.
+
+        This never blocks, so that Raft keeps running even if the supervisor does not read from the socket.
+        """
         try:
             self._socket.sendto(message.encode(), self._address)
         except OSError:
@@ -56,7 +63,7 @@ class NotifySocket:
 
 
 class Supervision(Service):
-    """Reports the state of the node, which `look` returns, to the supervisor."""
+    """Periodically reports the state of the node to the supervisor (systemd). `look()` returns that state."""
 
     def __init__(
         self, clock: IReactorTime, notify: NotifySocket, look: Callable[[], Condition], watchdog_seconds: float | None
@@ -70,7 +77,7 @@ class Supervision(Service):
         self._calls: list[LoopingCall] = []
 
     def startService(self) -> None:
-        """Start reporting. The startup of the node has no time limit."""
+        """Start reporting. systemd's startup timeout is extended until the node has started, however long that takes."""
         super().startService()  # type: ignore[no-untyped-call]
         self._repeat(self._send_status, LOOK_SECONDS)
         if self._watchdog_seconds is not None:
@@ -85,7 +92,7 @@ class Supervision(Service):
         self._notify.send("STOPPING=1\nSTATUS=stopping")
 
     def report_exit(self, reason: str) -> None:
-        """Send the reason why the node ends its own process. `systemctl status` keeps showing it afterwards."""
+        """Tell systemd why the node is about to exit. `systemctl status` still shows the reason after the exit."""
         line = printable(" ".join(reason.split()))
         shortened = line.encode("utf-8", "backslashreplace")[:_REASON_BYTES].decode("utf-8", "ignore")
         self._notify.send(f"STATUS=stopped: {shortened}")
@@ -109,7 +116,7 @@ class Supervision(Service):
             self._is_ready = self._is_ready or condition.is_started
 
     def _send_watchdog(self) -> None:
-        """Send a watchdog signal if the node is alive. Without it, the watchdog timeout of systemd expires."""
+        """Send a watchdog signal if the node's liveness checks pass. If they keep failing, systemd's watchdog times out."""
         if self._look().is_working:
             self._notify.send("WATCHDOG=1")
 
@@ -117,9 +124,9 @@ class Supervision(Service):
 def supervision(
     clock: IReactorTime, look: Callable[[], Condition], environment: MutableMapping[str, str] = os.environ
 ) -> Supervision | None:
-    """Return the service that reports to systemd; None if the environment does not request it.
+    """Return the service that reports to systemd, or None if the environment does not request notifications.
 
-    Removes the variables from the environment, because child processes must not inherit them.
+    Removes NOTIFY_SOCKET, WATCHDOG_USEC and WATCHDOG_PID from the environment, so that child processes do not inherit them.
     """
     address = environment.pop("NOTIFY_SOCKET", "")
     interval, process_id = environment.pop("WATCHDOG_USEC", ""), environment.pop("WATCHDOG_PID", "")
