@@ -1,4 +1,7 @@
-"""A Raft node as a Twisted service, around any state machine. `service.py` has the public interface."""
+"""A Raft node that runs as a Twisted service and replicates any state machine.
+
+The public interface is `NodeService` in `service.py`.
+"""
 
 from hraft.node.interface import ReadLevel
 from hraft.node.proposals import Applied

@@ -1,4 +1,8 @@
-"""One event, such as the loss of the leadership, can end thousands of requests. Each one then runs the code of its client."""
+"""Spreads the completion of many pending requests over several event loop iterations.
+
+A single event, such as the loss of leadership, can complete thousands of requests, and each request then runs its caller's
+callbacks. Running them all at once would block the event loop.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,7 @@ _T = TypeVar("_T")
 
 
 class Answers:
-    """Ends the waiting requests of a node as far as the turn has time, and the others in later turns."""
+    """Completes a node's pending requests within a time budget per event loop iteration; the rest continue in later ones."""
 
     def __init__(self, clock: IReactorTime) -> None:
         self.clock = clock
@@ -24,14 +28,21 @@ class Answers:
         self._unfinished: dict[Iterator[object], None] = {}
 
     def each(self, answer: Callable[[_T], object], requests: Iterable[_T]) -> None:
-        """Call `answer` for each request in order. It must not raise, and must accept one that has ended meanwhile."""
-        if length_hint(requests) == 1:  # The most common case.
+        """Call `answer(request)` for each request in order, if necessary over several event loop iterations.
+
+        `answer` must not raise. It must also accept a request that has completed in the meantime, for example by cancellation.
+        """
+        if length_hint(requests) == 1:  # A single request is the most common case, so answer it directly.
             answer(*requests)
             return
         self._begin(map(answer, requests))
 
     def callLater(self, seconds: float, time_out: Callable[[], object]) -> _Timeout:
-        """Be the clock for `Deferred.addTimeout`, because thousands of requests may have the same deadline."""
+        """Call `time_out` after `seconds`, within the time budget of an event loop iteration.
+
+        This method lets an `Answers` object serve as the clock for `Deferred.addTimeout`. Thousands of requests may have the same
+        deadline, and the reactor's own timers would run all their timeouts at once.
+        """
         return _Timeout(self, seconds, time_out)
 
     def _begin(self, calls: Iterator[object]) -> None:
@@ -44,11 +55,11 @@ class Answers:
         self._unfinished.pop(calls, None)
 
     def stop(self) -> None:
-        """Leave the requests that wait now to `finish`."""
+        """Stop answering the queued requests. They stay pending until `finish` is called."""
         self.work.stop()
 
     def finish(self) -> None:
-        """Answer all requests now, because there may be no later turn."""
+        """Answer all queued requests now, ignoring the time budget, because the event loop may not run again."""
         while self._unfinished:
             self.work.stop()
             unfinished, self._unfinished = self._unfinished, {}
@@ -57,7 +68,7 @@ class Answers:
 
 
 class _Timeout:
-    """A timer that can still be cancelled while it is due and waits for its turn."""
+    """A timer whose callback is queued in `Answers` when it is due. It can be cancelled until the callback actually runs."""
 
     def __init__(self, answers: Answers, seconds: float, time_out: Callable[[], object]) -> None:
         self._time_out: Callable[[], object] | None = time_out

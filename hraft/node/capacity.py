@@ -1,10 +1,12 @@
-"""Whether the cluster has room for a write: the leader accepts one only while a majority of the voters has.
+"""Decides whether the cluster has room for a write, both on its disks and within the size quota of the state machine.
 
-A write is committed by a majority. If one voter of it is full, that voter loses the reserve that it needs for deletes. A voter
-has room unless there is evidence to the contrary, so a new leader accepts writes before the first reports have arrived.
+The leader accepts a write only while a majority of the voters has room, because a majority must store the write to commit it. If
+that majority included a full voter, the write would use up the reserve that the voter needs for deletes. A voter is assumed to
+have room unless there is evidence to the contrary, so a new leader accepts writes before the first reports have arrived.
 
-Members report full disks, and send their quota in the handshake. The size of the state is the same on all, so the leader needs no
-report of that. Only the leader decides, before it proposes: nodes with different quotas still apply the same entries.
+Members report a full disk to the leader, and send their quota in the connection handshake. They need not report the size of their
+state, because it is the same on all members. Only the leader checks for room, before it proposes a command. So nodes with
+different quotas still apply the same entries.
 """
 
 from __future__ import annotations
@@ -24,16 +26,22 @@ from hraft.raft.node import RaftNode
 from hraft.raft.types import Entry, size_of
 from hraft.turn_share import APPLY_TURN_SECONDS
 
-#: A voter that has not responded for this time, and for an election timeout, cannot replace a full one.
+#: An unresponsive voter does not count as having room, so it cannot make up for a full voter. A voter counts as unresponsive
+#: after this time, or after an election timeout if that is longer.
 SILENT_SECONDS = 2.0
-#: The alarm of the quota lasts this much longer, so that a store at its quota does not raise a new one after each delete.
+#: The quota alarm stays active for this long after the store has shrunk below its quota. Without the delay, a nearly full store
+#: would clear the alarm after each delete and raise it again after the next write.
 QUOTA_ALARM_SECONDS = 3.0
 
 _MIB = 1024 * 1024
 
 
 class Capacity:
-    """Raises the alarm of this node's quota. On the leader, rejects commands that need more room than a majority has."""
+    """Enforces the limits on disk space and on the size of the state machine.
+
+    On every node, it raises an alarm while the state machine has reached the node's own quota. On the leader, it also rejects
+    commands for which no majority of the voters has room.
+    """
 
     def __init__(self, environment: Environment, node: RaftNode, applier: Applier, alarms: Alarms) -> None:
         timing = environment.timing
@@ -46,22 +54,23 @@ class Capacity:
         self._node = node
         self._applier = applier
         self._alarms = alarms
-        #: Why no majority has room on its disks, or an empty string.
+        #: The error text while full disks leave no majority of the voters with free space; otherwise an empty string.
         self.disks_reason = ""
-        #: The size of the state up to which a majority has room.
+        #: The largest size of the state machine that the quotas of a majority of the voters allow.
         self._majority_quota_bytes = sys.maxsize
-        #: The index and the greatest possible growth of each entry that may not be applied yet, and the sum of these.
+        #: The log entries that may not be applied yet, each as (index, most bytes by which it can grow the state machine).
         self._pending: deque[tuple[int, int]] = deque()
+        #: The sum of the bytes in `_pending`.
         self._pending_bytes = 0
-        #: Whether the entries from before this term are still missing from that sum.
+        #: True while a new leader is still measuring the unapplied entries of earlier terms, which `_pending_bytes` then lacks.
         self._is_counting = False
         self._counting = LongWork(environment.clock, APPLY_TURN_SECONDS)
         self._alarm_until_seconds = 0.0
-        #: The end of the log at the start, until it is applied.
+        #: The last log index at startup. It becomes None once the log has been applied up to that index.
         self._replay_index: int | None = node.state.log.last_index
 
     def tick(self) -> None:
-        """Follow the size of the state, and the room of the voters."""
+        """Recompute how much room the voters have, and raise or clear this node's quota alarm."""
         self.update()
         if self._quota is None:
             return
@@ -78,11 +87,15 @@ class Capacity:
             self._alarms.clear(QUOTA_EXCEEDED)
 
     def _has_applied(self, index: int) -> bool:
-        """Return whether the log is applied up to this index, or to its end if a leader has made it shorter."""
+        """Return whether the log is applied up to `index`, or up to its last entry if a leader has truncated it below `index`."""
         return self._applier.applied_id.index >= min(index, self._node.state.log.last_index)
 
     def leadership_changed(self) -> None:
-        """Count the entries that a new leader has not applied yet. After a restart, these may be most of the state."""
+        """Reset the estimate of how much the unapplied entries will grow the state machine.
+
+        If this node has become the leader, start measuring the unapplied entries that are already in its log. After a restart,
+        these entries may make up most of the state.
+        """
         self.update()
         self.stop()
         self._pending.clear()
@@ -104,12 +117,12 @@ class Capacity:
         self._is_counting = False
 
     def stop(self) -> None:
-        """Stop counting entries."""
+        """Stop measuring the unapplied entries that this node had in its log when it became the leader."""
         self._counting.stop()
         self._is_counting = False
 
     def update(self) -> None:
-        """Find out how much room the voters have."""
+        """On the leader, recompute whether a majority of the voters has free disk space, and which quota a majority allows."""
         self.disks_reason = ""
         if self._node.state.leadership is None or (self._quota is None and not self._alarms.active):
             return
@@ -119,7 +132,11 @@ class Capacity:
         self._majority_quota_bytes = min(quotas[: self._majority_count], default=sys.maxsize)
 
     def check_quota(self, command: bytes) -> None:
-        """Raise QuotaExceeded if a command may make a full state grow, or ProposalDropped if pending writes may fill it."""
+        """Reject a command that may grow the state machine if the quota leaves no room for it.
+
+        Raise QuotaExceeded if the state machine has already reached the quota. Raise ProposalDropped, which is temporary, if the
+        writes that are not applied yet may still fill it up to the quota.
+        """
         quota, pending = self._quota, self._pending
         if quota is None:
             return
@@ -138,15 +155,16 @@ class Capacity:
         )
 
     def proposed(self, index: int, command: bytes) -> None:
-        """Count a command until it is applied."""
+        """Count the possible growth from a proposed command against the quota, until the entry at `index` is applied."""
         if self._quota is not None:
             growth_bytes = self._quota.most_growth_bytes(command)
             self._pending.append((index, growth_bytes))
             self._pending_bytes += growth_bytes
 
     def check_disks(self, command: bytes) -> None:
-        """Raise DiskFull unless there is room for a command."""
-        own = self._alarms.get(DISK_FULL)  # Until another voter leads.
+        """Raise DiskFull if this leader, or too many voters, lack disk space. Commands that free space are exempt."""
+        # A leader whose own disk is full also rejects writes, until another voter has taken over the leadership.
+        own = self._alarms.get(DISK_FULL)
         reason = self.disks_reason or (own and own.detail)
         if reason and not self._precautions.frees_room(command):
             raise DiskFull(f"{reason}; writes are rejected until there is more, but deletes are accepted")
@@ -170,7 +188,7 @@ class Capacity:
         return sys.maxsize if identity is None or identity.quota_bytes is None else identity.quota_bytes
 
     def _full_disks(self, responding: list[str]) -> str:
-        """Return why too few of these voters have room, or an empty string."""
+        """Return an error text if full disks leave fewer `responding` voters than a majority; otherwise an empty string."""
         reasons = [
             alarm.detail
             for voter in responding
@@ -184,23 +202,29 @@ class Capacity:
 
 
 class LogGrowth:
-    """Measures how much the log grows in memory while a snapshot is written or loaded, which is when nothing can shorten it.
+    """Applies backpressure if the in-memory log grows too much while a snapshot is being written or loaded.
 
-    While `is_too_fast`, a leader drops writes, and a follower delays its saves, so that its leader sends no more entries.
+    The log cannot be compacted during that time. While `is_too_fast` is true, a leader rejects writes. A follower instead delays
+    saving entries to disk, so that its leader stops sending more.
     """
 
     def __init__(self, environment: Environment, node: RaftNode, applier: Applier) -> None:
         self._limit_bytes = environment.precautions.log_growth_bytes
         self._state = node.state
         self._applier = applier
-        #: The last entry of the snapshot in progress, or None; the last entry that is counted; the size of those counted.
+        #: The last index covered by the snapshot that is being written or loaded, or None if there is no such snapshot.
         self._snapshot_index: int | None = None
+        #: The last log index that `tick` has seen.
         self._counted_index = 0
+        #: The size of the entries that were appended since the snapshot in progress began.
         self._grown_bytes = 0
         self.is_too_fast = False
 
     def tick(self) -> None:
-        """Count the new entries. Each snapshot begins a new count, also the repetition of one that has failed."""
+        """Add up the size of the entries appended since the previous tick, and update `is_too_fast`.
+
+        The sum restarts at zero with each snapshot, including the retry of a failed snapshot.
+        """
         if self._limit_bytes is None:
             return
         applier, log = self._applier, self._state.log

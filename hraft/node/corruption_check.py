@@ -1,8 +1,11 @@
-"""Compares the state of all members periodically in the background, and raises an alarm if they differ (O14).
+"""Detects corruption by periodically comparing hashes of all members' states, and raises an alarm if they differ.
 
-The leader sends the index of its last entry. No member has applied a later entry when this request arrives, since later entries
-are sent after it on the same connection. So each member computes the hash of its state right after that entry. Members that have
-nevertheless passed the entry, do not respond, or run another release, are skipped.
+The hashes must be taken at the same log index. The leader sends each member the index of its last entry. No member has applied a
+later entry when this request arrives, because later entries follow the request on the same connection. So each member can hash
+its state right after it has applied the requested entry.
+
+A member is skipped if it has nevertheless applied later entries, or if it does not respond. Members that run different hraft
+releases are not compared with each other.
 """
 
 from __future__ import annotations
@@ -23,29 +26,34 @@ from hraft.peers.interface import CompareState, StateHash
 from hraft.raft.node import RaftNode
 from hraft.raft.types import Role
 
-#: The next comparison of state hashes after an election, or after a difference was found.
+#: The delay until the next comparison of state hashes after an election, or after a difference was found. The regular interval is
+#: used instead if it is shorter.
 CHECK_SOON_SECONDS = 60.0
-#: How long a comparison waits for a member that does not respond, and for one that is still computing its hash.
+#: How long a comparison waits for a member that does not respond.
 CHECK_PATIENCE_SECONDS = 60.0
+#: How long a comparison waits for a member that is still computing its hash.
 CHECK_LONGEST_SECONDS = 900.0
-#: How often members are asked during a comparison.
+#: How often the leader polls the members for their hashes during a comparison.
 CHECK_ASK_SECONDS = 1.0
-#: A difference that is not reported again is forgotten after this time.
+#: The alarm about differing states is cleared if no leader has reported the difference again for this long.
 CHECK_FORGET_SECONDS = 1800.0
-#: Lines of the state that are hashed in one step, and the pause between two steps.
+#: The number of lines of the serialized state that are hashed in one step.
 CHECK_LINES_COUNT = 1000
+#: The pause between two hashing steps.
 CHECK_REST_SECONDS = 0.01
 
 
 DONE, PENDING, PASSED, NEVER = "done", "pending", "passed", "never"
-#: The version of the hashed format, as a part of the release. Only members with the same release are compared.
+#: The version of the line format that is hashed. It is appended to the release string that is sent with each hash, and only
+#: hashes with the same release string are compared.
 _LINES = "3"
 
 
 class StateHasher:
-    """Computes the hash of this node's state after an entry: copied at once, hashed in small parts in another thread.
+    """Computes the hash of this node's state machine as of a given log index.
 
-    Handles one index at a time; a new request replaces the last one.
+    The state is copied as soon as the entry at that index is applied. The copy is then hashed in small steps in a background
+    thread. Only one index is handled at a time: a request for another index replaces the current one.
     """
 
     def __init__(self, clock: IReactorTime, applier: Applier, run_in_background: RunInThread, release: str) -> None:
@@ -60,11 +68,14 @@ class StateHasher:
         self._digest = ""
 
     def ask(self, index: int) -> StateHash:
-        """Return the hash after that entry, or its status. Repeat this while it is pending."""
+        """Return the hash of the state after the entry at `index`, or a status that explains why there is no hash.
+
+        The first call starts the computation. Call again with the same index while the status is PENDING.
+        """
         if index != self._index:
             self._begin(index)
         if self._status == PENDING and not self._is_taken and self._applier.applied_id.index > index:
-            self._status = PASSED  # A received snapshot has skipped it.
+            self._status = PASSED  # A snapshot from the leader has moved the state past the requested entry.
         return StateHash(self._status, self._release, self._digest)
 
     def stop(self) -> None:
@@ -89,14 +100,17 @@ class StateHasher:
         applier.mark(index if self._status == PENDING and not self._is_taken else 0, self._take)
 
     def _take(self) -> None:
-        """Copy the state, which is that after the requested entry at this moment."""
+        """Copy the state and start hashing the copy. Called when the requested entry is the last one applied."""
         self._is_taken = True
         lines_of = getattr(self._applier.state_machine, "canonical_lines", None)
         assert lines_of is not None
         self._continue(self._index, iter(lines_of()), hashlib.blake2b(digest_size=16))
 
     def _continue(self, index: int, lines: Iterator[bytes], digest: Any) -> None:
-        """Hash a part, then pause, so that neither a snapshot nor the reactor thread has to wait for the whole state."""
+        """Hash the next batch of lines in the background thread, and schedule the following batch after a pause.
+
+        Hashing the whole state in one call would delay snapshots, which use the same thread, and also the reactor thread.
+        """
         self._next_slice = None
 
         def hashed(is_over: bool) -> None:
@@ -111,7 +125,7 @@ class StateHasher:
 
 
 def _hash_some(lines: Iterator[bytes], digest: Any) -> bool:
-    """Hash the next lines. Return whether they were the last."""
+    """Add up to CHECK_LINES_COUNT lines to `digest`. Return True if the lines are exhausted."""
     count = 0
     for line in islice(lines, CHECK_LINES_COUNT):
         digest.update(line)
@@ -121,14 +135,17 @@ def _hash_some(lines: Iterator[bytes], digest: Any) -> bool:
 
 
 class _Round(msgspec.Struct):
-    """One comparison: `answers` are final, members in `asked` have not responded yet, and those in `pending` compute the hash."""
+    """The progress of one comparison of the members' state hashes at the log index `index`."""
 
     index: int
     members: tuple[str, ...]
     began_seconds: float
     next_seconds: float
+    #: The final response of each member that has sent one.
     answers: dict[str, StateHash] = msgspec.field(default_factory=dict)
+    #: The members to which a request is in flight.
     asked: set[str] = msgspec.field(default_factory=set)
+    #: The members that have reported that they are still computing their hash.
     pending: set[str] = msgspec.field(default_factory=set)
 
     def is_over(self, now: float) -> bool:
@@ -138,7 +155,7 @@ class _Round(msgspec.Struct):
 
 
 class CorruptionCheck:
-    """Compares the members on the leader, and answers the leader's requests on every member."""
+    """Compares the state hashes of all members while this node leads, and answers the leader's hash requests on any node."""
 
     def __init__(self, environment: Environment, node: RaftNode, applier: Applier, alarms: Alarms) -> None:
         self._clock = environment.clock
@@ -151,24 +168,30 @@ class CorruptionCheck:
         self._term = 0
         self._due_seconds = 0.0
         self._round: _Round | None = None
-        #: When a leader last reported a difference.
+        #: When a leader last reported that the members' states differ.
         self._reported_seconds = 0.0
-        #: Comparisons of at least two members, since the start.
+        #: The number of comparisons since startup in which at least two members supplied a hash.
         self.compared_count = 0
 
     def answer(self, request: CompareState) -> StateHash:
-        """Answer a request of the leader. Without an index, it contains the result of the last comparison."""
+        """Answer the leader's request for this node's state hash.
+
+        A request with index 0 asks for no hash. It delivers the result of the leader's last comparison instead.
+        """
         if not request.index:
             self._set_result(request.verdict)
         return self._hashing.ask(request.index) if request.index else StateHash(DONE, "", "")
 
     def tick(self) -> None:
-        """(leader) Begin, continue or end a round. (any member) Clear an alarm that no leader reports now."""
+        """On the leader, begin, continue or end a comparison. On any member, clear the alarm once no leader reports it."""
         node, now = self._node, self._clock.seconds()
-        if node.contradicted_index:  # That alarm has the same kind, and never ends.
+        # The leader's log conflicts with this node's committed entries. That also raises a STATE_DIFFERS alarm, which must never
+        # be cleared, so skip the rest.
+        if node.contradicted_index:
             return
         if now - self._reported_seconds >= CHECK_FORGET_SECONDS:
-            # The current leader does not compare states: it runs an earlier release.
+            # No leader has repeated the alarm, for example because the current leader runs an earlier release that does not
+            # compare states.
             self._alarms.clear(STATE_DIFFERS)
         if self._interval_seconds is None:
             return
@@ -216,7 +239,7 @@ class CorruptionCheck:
                 round_.answers[member] = answer
 
         def not_answered(_: object) -> None:
-            """The member is down, or runs an earlier release. It is asked again, since it may come back."""
+            """Leave the member to be polled again. It is down and may come back, or it runs an earlier release."""
             round_.asked.discard(member)
             round_.pending.discard(member)
 
@@ -255,11 +278,15 @@ class CorruptionCheck:
             return
         before = self._alarms.get(STATE_DIFFERS)
         if before is not None and not set(before.members) & set(round_.members) - set(hashes):
-            # All members that differed, and are still members, have responded this time.
+            # Clear the alarm: every member that it names has now supplied a hash without a difference, or has left the cluster.
             self._alarms.clear(STATE_DIFFERS)
 
     def _set_result(self, verdict: bytes) -> None:
-        """Take over the result of the leader. Ignore one that cannot be decoded: it is from a later release."""
+        """Raise or clear this node's alarm according to the leader's comparison.
+
+        `verdict` is the alarm as JSON, or empty if the states are equal. A verdict that cannot be decoded comes from a later
+        release, and is ignored.
+        """
         if not verdict:
             self._alarms.clear(STATE_DIFFERS)
             return

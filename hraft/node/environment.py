@@ -1,4 +1,4 @@
-"""What a node depends on, and how its parts wait for conditions and notify observers."""
+"""A node's external dependencies, and helpers with which its components wait for conditions and notify observers."""
 
 from __future__ import annotations
 
@@ -33,36 +33,39 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True):
     clock: IReactorTime
     node_id: str
     cluster_id: str
-    #: The addresses (host:port) at which this node serves other nodes and clients.
+    #: The address (host:port) at which this node serves other nodes.
     raft_address: str
+    #: The address (host:port) at which this node serves clients.
     http_address: str
     storage: Storage
     transport: Transport
-    #: The writer thread, which runs its calls in order.
+    #: Runs a function in the disk writer thread, which executes its calls in order.
     run_in_writer: RunInThread
-    #: The writer thread, for small saves: the reactor thread may wait a moment for the result.
+    #: Like `run_in_writer`, but the reactor thread may block briefly for the result. Used for small log writes.
     save_in_writer: RunInThread
-    #: The thread that writes and reads whole snapshots.
+    #: Runs a function in the thread that writes and reads whole snapshots.
     run_in_background: RunInThread
-    #: The thread for parts of snapshots that are being transferred, which must not wait for whole snapshots.
+    #: Runs a function in the thread that reads and writes the chunks of snapshot transfers. This is a separate thread, so that a
+    #: chunk never waits until a whole snapshot is written or read.
     run_in_transfers: RunInThread
-    #: Return any integer in [low, high].
+    #: The random source: `choose(low, high)` returns an integer in [low, high].
     choose: Callable[[int, int], int]
-    #: End the process with a non-zero exit code, for the reason given.
+    #: `halt(reason)` ends the process with a non-zero exit code.
     halt: Callable[[str], None]
-    #: Called with each tick.
+    #: Called on each tick of the node's Raft timer.
     ticked: Callable[[], None] = lambda: None
     timing: Timing = Timing()
     snapshot_policy: SnapshotPolicy = SnapshotPolicy()
     precautions: Precautions = Precautions()
-    #: The highest feature level that this node supports. The simulator also has nodes of earlier releases.
+    #: The highest feature level (version of the log's command format) that this node supports. The simulator lowers it to imitate
+    #: nodes of earlier releases.
     feature_level: int = FEATURE_LEVEL
 
 
 def check_clock(clock: IReactorTime) -> None:
-    """Raise RuntimeError if a reactor counts time by the wall clock, as Twisted's do by default (X1).
+    """Raise RuntimeError if the reactor's timers use the wall clock, as Twisted's do by default, and not a monotonic clock.
 
-    If an operator set the wall clock, all nodes would start elections, or leaders would stop sending heartbeats.
+    With the wall clock, changing the system time would make all nodes start elections, or make leaders stop sending heartbeats.
     """
     if clock.seconds is time.time:
         raise RuntimeError("this reactor follows the wall clock; set reactor.seconds = time.monotonic before anything else")
@@ -78,7 +81,7 @@ class Observers:
         self.leading_term: int | None = None
 
     def add(self, observer: Observer) -> None:
-        """Notify an observer from now on. If this node leads, it is notified of that at once."""
+        """Register an observer. If this node is already the leader, call the observer's `leading` method at once."""
         self._observers.append(observer)
         if self.leading_term is not None:
             self._notify_leading(observer, self.leading_term)
@@ -91,7 +94,7 @@ class Observers:
                 self._events.observer_failed(Failure())
 
     def leading(self, term: int | None) -> None:
-        """Notify the observers if this is a change."""
+        """Notify the observers of the term that this node leads (None if it does not lead), unless the value is unchanged."""
         if term == self.leading_term:
             return
         self.leading_term = term
@@ -106,27 +109,30 @@ class Observers:
 
 
 class Conditions:
-    """Deferreds that wait for a condition. Conditions are checked after each turn and tick, so none needs a timer."""
+    """Lets callers wait, through a Deferred, until a condition becomes true.
+
+    The node checks all conditions on each tick and after each batch of events, so a waiter needs no timer of its own.
+    """
 
     def __init__(self, clock: IReactorTime, is_stopped: Callable[[], bool]) -> None:
         self._clock = clock
         self.is_stopped = is_stopped
-        #: Each condition with its deadline and its Deferred.
+        #: The waiters, each as (condition, deadline, Deferred to fire).
         self.waiting: list[tuple[Callable[[], bool], float, Deferred[bool]]] = []
 
     def until(self, holds: Callable[[], bool], timeout_seconds: float = float("inf")) -> Deferred[bool]:
-        """Fire with True once `holds` returns true; with False after the timeout, or when the node stops."""
+        """Return a Deferred that fires with True once `holds()` is true, or with False on timeout or when the node stops."""
         waiter: Deferred[bool] = Deferred()
         self.waiting.append((holds, self._clock.seconds() + timeout_seconds, waiter))
         self.check()
         return waiter
 
     def sleep(self, seconds: float) -> Deferred[bool]:
-        """Fire after so many seconds, or when the node stops."""
+        """Return a Deferred that fires after `seconds`, or earlier if the node stops."""
         return self.until(lambda: False, seconds)
 
     def check(self) -> None:
-        """Check all conditions, because something may have changed."""
+        """Fire the waiters whose condition is now true or whose deadline has passed, and all waiters if the node has stopped."""
         if not self.waiting:
             return
         now, waiting, self.waiting = self._clock.seconds(), self.waiting, []

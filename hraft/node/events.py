@@ -1,6 +1,7 @@
-"""The log lines of a node: changes of role, leader and members, snapshots, recovery and faults, but no single requests.
+"""A node's log messages about changes of role, leader and membership, and about snapshots, recovery and faults.
 
-The last events are also kept in memory for the dashboard. Lines have fields, so that `--log-format json` can be searched.
+Individual requests are not logged here. The most recent events are also kept in memory for the dashboard. The messages have
+structured fields, so that the output of `--log-format json` can be searched.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from twisted.python.failure import Failure
 
 from hraft.raft.types import Configuration, Role, Snapshot
 
-#: The latest events of this node that are kept for the dashboard.
+#: How many of this node's most recent events are kept for the dashboard.
 KEPT_EVENTS_COUNT = 200
 
 
@@ -36,7 +37,7 @@ class NodeEvent(msgspec.Struct, frozen=True):
 
 
 class EventHistory:
-    """The last events of one node."""
+    """The most recent events of one node, which the dashboard shows."""
 
     def __init__(self, now: Callable[[], float] = time.time) -> None:
         self._now = now
@@ -49,12 +50,13 @@ class EventHistory:
         self._events.append(NodeEvent(self.number, self._now(), kind, words))
 
     def after(self, number: int) -> tuple[NodeEvent, ...]:
-        """Return the events after that number, as far as they are still kept."""
+        """Return the events whose number is greater than `number`, except for old ones that have been discarded."""
         return tuple(each for each in self._events if each.number > number)
 
 
 _log = Logger()
-#: How many votes are remembered, so that none is logged twice: several for each member.
+#: How many messages about Raft decisions, such as votes, are remembered in order to suppress duplicates. This allows for several
+#: messages per member.
 _DECISIONS_COUNT = 256
 
 
@@ -66,20 +68,21 @@ class EventLog:
         self._leadership: tuple[Role, int, str | None] | None = None
         self._wiped_peers: tuple[str, ...] = ()
         self._decisions: deque[str] = deque(maxlen=_DECISIONS_COUNT)
-        #: This node has just created its cluster.
+        #: Whether this node created its cluster during this startup.
         self._is_new = False
-        #: The last entry that was in the log before this start.
+        #: The index of the last entry that was already in the log at startup.
         self._recovered_index = 0
-        #: The last events, for the dashboard.
+        #: The most recent events, for the dashboard.
         self.history = EventHistory()
-        #: The elections in which this node was a candidate, and how often the leader has changed.
+        #: The number of elections in which this node was a candidate.
         self.elections_count = 0
+        #: How often the leader has changed.
         self.leader_changes_count = 0
 
     # --- starting and stopping -------------------------------------------------------------------
 
     def recovered(self, notes: tuple[str, ...], term: int, last_index: int, snapshot_index: int) -> None:
-        """Log what was found on disk, and what had to be repaired."""
+        """Log the state that was read from disk at startup, and the repairs that `notes` describes."""
         self.repaired(notes)
         self._recovered_index = 0 if self._is_new else last_index
         if last_index > 1 and not self._is_new:
@@ -122,7 +125,7 @@ class EventLog:
         _log.failure("{node}: internal error in an observer of this node", failure, node=self._node_id)
 
     def result_changed(self, index: int, type_name: str) -> None:
-        """Log that encoding changes the result of an entry, or fails."""
+        """Warn that the state machine's result for the entry at `index` cannot be encoded, or differs after decoding."""
         _log.warn(
             "{node}: JSON cannot represent the result of entry {index} ({type_name}) exactly. A follower returns such results "
             "only after it has applied the command, and earlier releases of hraft return them changed. Let `apply` return only "
@@ -135,13 +138,20 @@ class EventLog:
     # --- Raft ------------------------------------------------------------------------------------
 
     def decided(self, words: str) -> None:
-        """Log a vote or dropped entries once. A node that hears no leader repeats its request for as long as that lasts."""
+        """Log a decision of the Raft core, such as a vote or the discarding of entries, unless it was logged recently.
+
+        Duplicates are suppressed because a node without a leader repeats its vote request until it finds a leader.
+        """
         if words not in self._decisions:
             self._decisions.append(words)
             _log.info("{node}: {event}", node=self._node_id, event=words)
 
     def stepped_down(self, term: int, has_majority: bool) -> None:
-        """Log why this leader has given up its term by itself. With a majority, only a stalled disk makes it do so."""
+        """Log that this leader has stepped down on its own, and why.
+
+        `has_majority` is whether a majority of the voters was still responding. In that case, the only possible cause is that the
+        leader's own disk has stalled.
+        """
         reason = "its disk has not finished a save" if has_majority else "no majority has responded"
         words = f"this node stepped down in term {term}: {reason} for an election timeout"
         self.history.add(ELECTION, words)
@@ -158,7 +168,8 @@ class EventLog:
             return
         words = _describe_leadership(role, term, leader_id)
         self.history.add(ELECTION, words)
-        # Candidates, and followers without a leader, are intermediate steps of an election.
+        # Becoming a candidate, or a follower without a leader, is only an intermediate step of an election, so it is logged at
+        # debug level.
         is_important = leader_id is not None or role is Role.PRE_CANDIDATE
         _log.emit(
             LogLevel.info if is_important else LogLevel.debug,
@@ -172,12 +183,13 @@ class EventLog:
         )
 
     def configuration_committed(self, configuration: Configuration, index: int, term: int, *, is_member: bool) -> None:
-        """Log the members of a committed configuration. `is_member`: this node is one of them.
+        """Log the members of a committed configuration. `is_member` is whether this node is one of them.
 
-        The leader that made the change logs it with the level info. Other nodes, and nodes that restart, use the level debug.
+        The leader that made the change logs it at info level. Other nodes, and nodes that replay the change after a restart, log
+        it at debug level.
         """
         words = _describe_members(configuration)
-        # The dashboard would show the changes from before the start or the join of this node with the present time.
+        # Keep changes from before this node started or joined out of the dashboard, which would show them with the current time.
         if is_member and index > self._recovered_index:
             self.history.add(MEMBERS, words)
         is_own_change = self._leadership is not None and self._leadership[:2] == (Role.LEADER, term)
@@ -193,7 +205,7 @@ class EventLog:
         )
 
     def member_missed(self, member: str) -> None:
-        """Record that a member is down. The transport has logged the lost connection."""
+        """Record for the dashboard that a member is down. Nothing is logged, because the transport logs the lost connection."""
         self.history.add(MEMBERS, f"{member} is down, or cannot be reached from this node")
 
     def member_returned(self, member: str, seconds: float) -> None:
@@ -215,7 +227,7 @@ class EventLog:
         _log.warn("{node}: cannot remove the unreachable member {peer}: {reason}", node=self._node_id, peer=peer, reason=reason)
 
     def wiped_peers(self, peers: tuple[str, ...]) -> None:
-        """Log followers that have lost entries which they had acknowledged."""
+        """Log an error for each follower that has newly been found to lack entries that it had acknowledged."""
         before, self._wiped_peers = self._wiped_peers, peers
         for peer in peers:
             if peer not in before:

@@ -1,6 +1,6 @@
-"""Stops a node whose files were deleted, moved or replaced while it runs (D24).
+"""Stops a running node if its data files have been deleted, moved or replaced.
 
-Writes and syncs of an open file still succeed after that, but the next start would not find what they have stored.
+Writing and syncing an open file still succeed in that case, but the node would not find the written data after a restart.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ FILE_CHECK_SECONDS = 1.0
 
 
 class FileCheck:
-    """Checks the files periodically, in the writer thread."""
+    """Periodically checks, in the disk writer thread, that the node's data files are still in place, and halts it if not."""
 
     def __init__(self, environment: Environment) -> None:
         self._environment = environment
@@ -31,7 +31,7 @@ class FileCheck:
             self._environment.run_in_writer(self._check).addCallbacks(self._passed, self._failed)
 
     def stop(self) -> None:
-        """Check no more, and ignore the result of a check that is in progress."""
+        """Stop checking, and ignore the result of a check that is in progress."""
         self._is_stopped = True
 
     def _check(self) -> None:

@@ -1,6 +1,7 @@
-"""A follower forwards each write (PUT, POST, DELETE) and other requests to the leader, over the connection between nodes.
+"""Forwards writes (PUT, POST, DELETE) and other requests from a follower to the leader, over the peer connection.
 
-A request is forwarded only once: a node that does not lead refuses it (C6). The transport limits the time.
+A request travels at most one hop: a receiver that is not the leader rejects it, so forwarding can never loop. The transport
+enforces the timeout.
 """
 
 from __future__ import annotations
@@ -55,19 +56,22 @@ class Forwarder:
         self._codec = codec
         self._when_applied = when_applied
         self._heartbeat_interval_ticks = environment.timing.heartbeat_interval_ticks
-        #: Requests without a response, each with the term of its leader.
+        #: The requests that await a response, by request number. Each value is (term in which it was sent, its Deferred).
         self._unanswered: dict[int, tuple[int, Deferred[Any]]] = {}
         self._last_number = 0
-        #: The term of the last applied entry, and for how many ticks it has been that.
+        #: The term of the last applied entry.
         self._applied_term = 0
+        #: The number of ticks since `_applied_term` last changed.
         self._applied_term_ticks = 0
-        #: The last entry that a leader has reported as committed. Commands that are forwarded from now on come after it.
+        #: The highest index at which a leader has reported a forwarded command as committed. Any command that is forwarded from
+        #: now on gets a higher index.
         self.committed_index = 0
 
     def propose(self, command: bytes, failed: Callable[..., Deferred[Any]], *arguments: Any) -> Deferred[Applied]:
-        """Let the leader propose a command. Fails with NotLeader, ProposalDropped or OutcomeUnknown.
+        """Forward a command to the leader, and fire with its result. Fails with NotLeader, ProposalDropped or OutcomeUnknown.
 
-        `failed(failure, *arguments)` is the errback for as long as the leader has not reported the command as committed.
+        If the request fails before the leader has reported the command as committed, `failed(failure, *arguments)` is called as
+        the errback. Failures after that report bypass `failed`.
         """
         leader_id, request = self._node.known_leader_id, ForwardProposal(command, self._node.current_term, can_compute=True)
         leader = None if leader_id is None else name_of(leader_id)
@@ -77,36 +81,41 @@ class Forwarder:
         return applied.addBoth(self._forget, number)
 
     def read_index(self) -> Deferred[ReadIndex]:
-        """Request a confirmed read index. Fails with an HraftError."""
+        """Ask the leader for a read index: the index that this node must apply before a linearizable read.
+
+        Fails with an HraftError.
+        """
         return self._track(self._ask(ForwardReadIndex()))
 
     def question(self, question: bytes) -> Deferred[bytes]:
-        """Send a question to the leader's application.
+        """Send an application-defined request to the application on the leader, and fire with the response.
 
-        Fails with NotLeader, ProposalDropped or OutcomeUnknown, or as the application's answer fails.
+        Fails with NotLeader, ProposalDropped or OutcomeUnknown, or with the error that the application's handler fails with.
         """
         return self._track(self._ask(ForwardQuestion(question))).addCallbacks(lambda response: response.answer, _not_asked)
 
     def join(self, request: ForwardJoin) -> Deferred[JoinOutcome]:
-        """Let the leader add a node."""
+        """Ask the leader to add a node to the cluster."""
         return self._ask(request).addErrback(_not_joined)
 
     def change(self, request: ForwardChange) -> Deferred[ChangeOutcome]:
-        """Let the leader change a member.
+        """Ask the leader to remove, replace or promote a member, or to transfer leadership to it.
 
-        Fails with NotLeader or PeerUnreachable (certainly not done), ChangeRefused or OutcomeUnknown.
+        Fails with NotLeader or PeerUnreachable if the change was certainly not made. May also fail with ChangeRefused or
+        OutcomeUnknown.
         """
         return self._ask(request)
 
     def tick(self, applied_term: int) -> None:
-        """Give up waiting for a leader that was replaced. It may have lost its power or its network.
+        """Cancel the requests that still wait for a leader that has been replaced.
 
-        A leader that is alive has some time to send its last responses.
+        `applied_term` is the term of the last applied entry. The leader of an earlier term may have lost power or its network,
+        and may never respond. In case it is still alive, it gets one heartbeat interval to send its last responses.
         """
         if applied_term != self._applied_term:
             self._applied_term, self._applied_term_ticks = applied_term, 0
         self._applied_term_ticks += 1
-        # Once is enough, because later requests have at least this term.
+        # Cancel only once per term, because requests that are sent later never have a term below `applied_term`.
         if self._unanswered and self._applied_term_ticks == self._heartbeat_interval_ticks + 1:
             self._answers.each(self._give_up, [number for number, (term, _) in self._unanswered.items() if term < applied_term])
 
@@ -115,7 +124,7 @@ class Forwarder:
             self._unanswered.pop(number)[1].cancel()
 
     def _track(self, response: Deferred[_Response]) -> Deferred[_Response]:
-        """Let `tick` end this request with OutcomeUnknown if its leader is replaced."""
+        """Register a forwarded request, so that `tick` fails it with OutcomeUnknown if the leader is replaced."""
         number = self._last_number = self._last_number + 1
         self._unanswered[number] = self._node.current_term, response
 
@@ -135,7 +144,8 @@ class Forwarder:
         if leader_id is None or leader_id == self._node_id:
             return fail(NotLeader(None))
         if not self._transport.is_connected(leader_id):
-            # Do not wait for an attempt to connect: this leader may be dead, and the next one is found sooner.
+            # Fail at once instead of waiting for a connection attempt. This leader may be dead, and a caller that is not stuck
+            # waiting for it reaches the next leader sooner.
             return fail(PeerUnreachable(f"no connection to the leader {leader_id!r}"))
         return maybeDeferred(self._transport.call, leader_id, request)
 
@@ -171,7 +181,7 @@ def _not_joined(failure: Failure) -> NoReturn:
 
 
 def read_failure_reason(failure: Failure) -> str:
-    """Return why the reads of a follower were not confirmed."""
+    """Return the error text for a follower's reads after its request to the leader for a read index has failed."""
     if failure.check(NotLeader):
         return "the leader changed before the read was confirmed; repeat it"
     return str(failure.value) if failure.check(HraftError) else f"the request to the leader failed: {failure.value!r}"

@@ -21,10 +21,11 @@ from hraft.storage.files import DiskUse
 
 #: How often the free space on the disk is measured.
 DISK_LOOK_SECONDS = 1.0
-#: A node whose state may be older than this is not ready.
+#: The readiness check fails if the node's state may be more than this many seconds out of date.
 READY_AGE_SECONDS = 10.0
 
-#: tests/slow/simulation/test_alarms.py tries every request under each kind, and checks that each table of kinds is complete.
+#: The kinds of alarms. tests/slow/simulation/test_alarms.py tries every request while each kind is active, and checks that every
+#: table that is keyed by alarm kind lists all kinds.
 AlarmKind: TypeAlias = Literal[
     "disk_full",
     "quota_exceeded",
@@ -45,7 +46,7 @@ DATA_LOST: Final = "data_lost"
 BACKUP_FAILED: Final = "backup_failed"
 FOREIGN_MEMBER: Final = "foreign_member"
 SPLIT_BRAIN: Final = "split_brain"
-#: What the operator should do about each kind. Each has an anchor of its name in docs/errors.md.
+#: What the operator should do about each kind of alarm. docs/errors.md has an anchor named after each kind.
 ADVICE: Final[dict[AlarmKind, str]] = {
     DISK_FULL: "free disk space on this node, or raise its limit of open files; writes are accepted again automatically",
     QUOTA_EXCEEDED: (
@@ -73,14 +74,18 @@ ADVICE: Final[dict[AlarmKind, str]] = {
 
 
 class Alarm(msgspec.Struct, frozen=True):
-    """A condition that an operator must look at, for as long as it lasts. `since_seconds` is by the clock of this node."""
+    """A problem that needs an operator's attention. The alarm stays active for as long as the problem lasts.
+
+    `since_seconds` is the time at which the alarm began, on this node's clock.
+    """
 
     kind: AlarmKind
     members: tuple[str, ...]
     detail: str
     since_seconds: float = 0.0
-    #: Of `state_differs`: the entry after which the states were compared, and each member's hash.
+    #: Only for `state_differs`: the log index at which the members' states were compared.
     index: int | None = None
+    #: Only for `state_differs`: the state hash of each member.
     hashes: dict[str, str] = msgspec.field(default_factory=dict)
 
 
@@ -91,7 +96,7 @@ class Alarms:
         self._clock = clock
         self._events = events
         self._active: dict[str, Alarm] = {}
-        #: The alarms that other members have reported, and when they last did.
+        #: For each other member that has reported alarms: (its alarms, the time of its last report).
         self._reported: dict[str, tuple[tuple[Alarm, ...], float]] = {}
 
     @property
@@ -118,7 +123,7 @@ class Alarms:
         return self._reported[member][0] if member in self._reported else ()
 
     def report(self, member: str, alarms: Iterable[Alarm]) -> None:
-        """Record all alarms of another member. That member has logged them."""
+        """Replace the recorded alarms of another member. They are not logged here, because that member has logged them."""
         now, since = self._clock.seconds(), {known.kind: known.since_seconds for known in self.reported_by(member)}
         dated = tuple(msgspec.structs.replace(alarm, since_seconds=since.get(alarm.kind, now)) for alarm in alarms)
         if dated:
@@ -127,7 +132,7 @@ class Alarms:
             self._reported.pop(member, None)
 
     def forget(self, members: Container[str], after_seconds: float) -> None:
-        """Forget reports that are older, or that are not from these members."""
+        """Discard the alarm reports that are older than `after_seconds`, and those of nodes that are not in `members`."""
         if self._reported:
             oldest = self._clock.seconds() - after_seconds
             self._reported = {
@@ -139,7 +144,8 @@ class Alarms:
         before = self._active.get(alarm.kind)
         since_seconds = self._clock.seconds() if before is None else before.since_seconds
         self._active[alarm.kind] = msgspec.structs.replace(alarm, since_seconds=since_seconds)
-        # The detail of a split brain says whether the node serves, and an operator must be able to read when that has changed.
+        # A split brain alarm is also logged when its detail changes. The detail states whether the node still serves clients, and
+        # the operator must be able to see in the log when that changed.
         if before is None or before.members != alarm.members or (alarm.kind == SPLIT_BRAIN and before.detail != alarm.detail):
             self._events.alarmed(alarm.kind, alarm.members, alarm.detail, ADVICE[alarm.kind])
 
@@ -154,7 +160,7 @@ class Alarms:
 
 
 class Check(msgspec.Struct, frozen=True):
-    """The result of one check. `words` describes what was found, or why it fails."""
+    """The result of one health check. `words` describes what was found, or why the check failed."""
 
     name: str
     is_ok: bool
@@ -167,19 +173,19 @@ class Facts(msgspec.Struct, frozen=True):
     status: NodeStatus
     #: The leader, if it is known and a member.
     leader_id: str | None
-    #: How old the state of this node may be; None if it never was up to date.
+    #: How many seconds out of date this node's state may be; None if it has not been up to date since startup.
     age_seconds: float | None
-    #: Whether a leader has sent a message within the election timeout, and how long that is.
+    #: Whether a leader has sent a message within the last election timeout.
     has_leader_contact: bool
     election_timeout_ticks: int
     alarms: Alarms
-    #: Why requests are rejected, or an empty string.
+    #: Why the node rejects client requests, or an empty string if it accepts them.
     closed_reason: str
     has_failed: bool
 
 
 def liveness(has_failed: bool, closed_reason: str) -> tuple[Check, ...]:
-    """Return the liveness checks. That there is a response shows that the process works."""
+    """Return the liveness checks. "ping" always passes, because any response proves that the process is running."""
     return (Check("ping", True), Check("disk", not has_failed, closed_reason if has_failed else "has not failed"))
 
 
@@ -203,7 +209,11 @@ def _member(status: NodeStatus) -> Check:
 
 
 def _quorum(facts: Facts) -> Check:
-    """A leader counts the voters that respond. A follower relies on its leader, which steps down without a majority."""
+    """Check that the cluster has a quorum.
+
+    A leader counts the voters that have responded recently. A follower only checks its contact with the leader, because a leader
+    steps down when it loses its majority.
+    """
     status = facts.status
     if status.role is not Role.LEADER:
         words = (
@@ -237,30 +247,32 @@ def _disk(facts: Facts) -> Check:
     if facts.has_failed:
         return Check("disk", False, facts.closed_reason)
     full = facts.alarms.get(DISK_FULL)
-    # The system's error contains paths, which must not be public.
+    # Report only the part of the detail before the colon. The rest is the OS error, whose file paths must not be public.
     return Check("disk", full is None, "writable" if full is None else full.detail.partition(": ")[0])
 
 
 def _state(facts: Facts) -> Check:
-    """Fail only on members whose state differs from that of the majority."""
+    """Check the result of the state hash comparison. The check fails only if this node's state differs from the majority's."""
     differs = facts.alarms.get(STATE_DIFFERS)
     is_suspect = differs is not None and facts.status.node_id in differs.members
     return Check("state", not is_suspect, differs.detail if differs is not None and is_suspect else "as compared")
 
 
 _MIB = 1024 * 1024
-#: Writes are accepted again only when the free space exceeds the reserve by this factor, so that the state does not flap.
+#: After the free disk space has fallen below the reserve, writes resume only once it reaches the reserve times this factor. The
+#: hysteresis keeps the alarm from flapping.
 _RESUME_SHARE = 1.25
 
 
 class DiskSpace:
-    """Checks the free space on the disk periodically. Below a reserve, it raises an alarm, before a save finds no room at all.
+    """Periodically measures the free disk space, and raises an alarm when it falls below a reserve.
 
-    The reserve is for commands that free space, and for entries that are committed by the others. See `hraft.node.capacity`.
+    The alarm thus comes before the disk is so full that log writes fail. The reserve is kept for commands that free space, such
+    as deletes, and for entries that the other members commit and this node must still store. See `hraft.node.capacity`.
     """
 
     def __init__(self, environment: Environment, alarms: Alarms, checked: Callable[[], None] = lambda: None) -> None:
-        """Call `checked` after each check, and when the disk becomes full or has room again."""
+        """`checked()` is called after each measurement, and when the disk becomes full or has room again."""
         self._checked = checked
         precautions = environment.precautions
         self._node_id = environment.node_id
@@ -272,9 +284,9 @@ class DiskSpace:
         self._looking.clock = environment.clock
         self._is_below = False
         self._full_reason: str | None = None
-        #: The result of the last check; None before the first one, or if it is unknown.
+        #: The last measurement of the disk, or None if no measurement has succeeded yet.
         self.use: DiskUse | None = None
-        #: Whether this node could accept all writes as a leader.
+        #: Whether the disk has enough free space for this node to accept all writes if it were the leader.
         self.has_room = True
 
     def start(self) -> None:
@@ -286,12 +298,12 @@ class DiskSpace:
             self._looking.stop()
 
     def set_full(self, reason: str | None) -> None:
-        """Record why the disk is full, or with None, that it has room again."""
+        """Record that a write has failed for lack of space, with its reason. None means that writes succeed again."""
         self._full_reason = reason
         self._update()
 
     def _look(self) -> object:
-        """Check the disk in the writer thread. If the disk hangs, the reactor thread does not wait."""
+        """Measure the free space in the writer thread, so that a hanging disk does not block the reactor thread."""
         assert self._disk_use is not None
         return self._run_in_writer(self._disk_use).addCallbacks(self._seen, _not_seen)
 
@@ -320,5 +332,5 @@ class DiskSpace:
 
 
 def _not_seen(failure: Failure) -> None:
-    """Ignore that the free space is unknown. If the directory is gone, the next save fails."""
+    """Ignore an OSError from measuring the free space. If the data directory is gone, the next log write will fail anyway."""
     failure.trap(OSError)

@@ -12,23 +12,26 @@ from hraft import limits
 from hraft.peers.interface import SNAPSHOT_CHUNK_BYTES
 from hraft.storage.files import DiskUse
 
-#: Size of the log entries that are kept before a snapshot, for followers that are slightly behind.
+#: The most bytes of log entries that are kept although a snapshot covers them. Followers that are slightly behind can catch up
+#: from these entries without receiving the snapshot.
 KEPT_BYTES = 16 * 1024 * 1024
-#: Size of those that are kept in addition while a follower needs them to catch up.
+#: A higher limit than KEPT_BYTES, for log entries that a snapshot covers but that a follower still needs to catch up.
 NEEDED_BYTES = 256 * 1024 * 1024
 
 
-# In hraft's own state machines, `check` may return the feature level that a command needs, and `apply` raises FormatUnknown for a
-# command of a later version. A state machine that contains a `KeyValueStore` passes `use_feature_level` on to it.
+# hraft's own state machines use three more conventions. `check` may return the feature level (the version of the command format)
+# that a command requires. `apply` raises FormatUnknown for a command from a later release. A state machine that wraps a
+# `KeyValueStore` forwards calls of `use_feature_level` to that store.
 class StateMachine(Protocol):
-    """A deterministic state machine. All methods but `restored` are called in the reactor thread.
+    """A deterministic state machine. All methods except `restored` are called in the reactor thread.
 
-    It may also have a method `canonical_lines()`, which is used like `snapshot` but returns the same lines in the same order for
-    equal states. Then the members compare their states (docs/errors.md#state_differs). Often, `canonical_lines = snapshot` is
-    enough.
+    It may have an optional method `canonical_lines()`. This is used like `snapshot`, but must return the same lines in the same
+    order for equal states. If the method exists, the members regularly compare their states to detect corruption
+    (docs/errors.md#state_differs). Often, `canonical_lines = snapshot` is enough.
 
-    With a method `check(command)`, which raises BadCommand for a command that `apply` does not support, such commands never reach
-    the log. The leader calls it, and during an upgrade of hraft a follower does, too.
+    It may also have a method `check(command)`, which raises BadCommand for a command that `apply` does not support, so that such
+    a command never reaches the log. The leader calls `check` for each command. During an upgrade of hraft, a follower also calls
+    it before forwarding a command.
     """
 
     def apply(self, index: int, command: bytes) -> Any:
@@ -46,36 +49,40 @@ class StateMachine(Protocol):
         """
 
     def restored(self, lines: Iterable[bytes]) -> StateMachine:
-        """Return a new state machine with the state of a snapshot, and do not change this one. Called in another thread.
+        """Return a new state machine built from the lines of a snapshot, without changing `self`.
 
-        Raise LogCorrupted for invalid lines.
+        This method is called in another thread. Raise LogCorrupted for invalid lines.
         """
 
 
 class Observer(Protocol):
-    """Is notified of changes of a node. Its methods must return quickly."""
+    """Receives notifications about changes in a node. Its methods must return quickly."""
 
     def applied(self) -> None:
         """Called after entries were applied, or after a snapshot replaced the state machine."""
 
     def leading(self, term: int | None) -> None:
-        """Called when this node leads a term and has applied everything acknowledged before; with None when it stops leading."""
+        """Called with the term when this node becomes the leader, and with None when it stops leading.
+
+        The call with the term comes only after the node has applied all writes that earlier leaders acknowledged.
+        """
 
 
 class ReadLevel(Enum):
-    """The consistency of a read.
+    """The consistency level of a read.
 
-    `LINEARIZABLE` asks a majority. `LEASE` is faster, and relies on clocks (docs/http-api.md#consistency-of-reads).
+    `LINEARIZABLE` confirms the read with a majority of the voters. `LEASE` is faster, but relies on the nodes' clocks
+    (docs/http-api.md#consistency-of-reads).
     """
 
-    #: Linearizable: a majority confirms the leader (Section 6.4).
+    #: Always linearizable: a majority of the voters confirms that the leader is still the leader (Section 6.4).
     LINEARIZABLE = "linearizable"
     #: Linearizable if the rates of the clocks in the cluster differ by less than a quarter (Section 6.4.1).
     LEASE = "lease"
 
 
 class Timing(msgspec.Struct, frozen=True):
-    """The timing of a node. All nodes of a cluster should use the same."""
+    """A node's tick length, heartbeat interval and election timeout. All nodes of a cluster should use the same values."""
 
     tick_seconds: float = 0.02
     heartbeat_interval_ticks: int = 5
@@ -88,10 +95,10 @@ class Timing(msgspec.Struct, frozen=True):
 
 
 class SnapshotPolicy(msgspec.Struct, frozen=True):
-    """When a node takes a snapshot, how much log it keeps behind it, and in what parts it sends one.
+    """When a node takes a snapshot, how much of the log it keeps afterwards, and in what chunks it sends a snapshot.
 
-    With the default of `log_bytes`, the log of a large key-value store may grow to the size of the store. `chunk_bytes` must not
-    exceed its default.
+    With the default value of `log_bytes`, the log of a large key-value store may grow to the size of the store before a snapshot
+    is taken. `chunk_bytes` must not exceed its default.
     """
 
     entries_count: int = limits.SNAPSHOT_ENTRIES_COUNT
@@ -102,39 +109,41 @@ class SnapshotPolicy(msgspec.Struct, frozen=True):
 
 
 class Quota(msgspec.Struct, frozen=True):
-    """The size of the state machine at which this node is full, and how to measure it. See `hraft.node.capacity`."""
+    """The size limit of this node's state machine, and the functions that measure the size. See `hraft.node.capacity`."""
 
     limit_bytes: int
     size_bytes: Callable[[Any], int]
-    #: Return an upper bound for the growth by a command. This is called for each one.
+    #: Returns the most bytes by which a command can grow the state machine. It is called for every command.
     most_growth_bytes: Callable[[bytes], int]
-    #: Return whether a command may make this state machine larger.
+    #: `may_grow(state_machine, command)` returns whether the command may make the state machine larger.
     may_grow: Callable[[Any, bytes], bool]
-    #: Called once with the size of the state machine, when the log that the node had at its start is applied.
+    #: Called once with the size of the state machine, after the node has applied the log that it found at startup.
     when_replayed: Callable[[int], None] = lambda size_bytes: None
 
 
 class Precautions(msgspec.Struct, frozen=True):
-    """The background checks of a node. All are off by default.
+    """The settings of a node's background checks. All checks are off by default."""
 
-    A leader removes members that have not responded for `reap_after_seconds`. Members of the same `release` compare the hashes of
-    their states every `check_interval_seconds`. `disk_use` blocks, and may raise OSError. While less than the reserve is free, a
-    node accepts only commands for which `frees_room` returns true.
-    """
-
+    #: How often the members compare the hashes of their states.
     check_interval_seconds: float | None = None
+    #: This node's hraft release. Only members with the same release compare their states.
     release: str = ""
+    #: While less disk space than this is free, the node accepts only commands for which `frees_room` returns true.
     disk_reserve_bytes: int = 0
+    #: Measures the disk. It blocks, and may raise OSError.
     disk_use: Callable[[], DiskUse] | None = None
     frees_room: Callable[[bytes], bool] = lambda command: False
+    #: The leader removes a member that has not responded for this long.
     reap_after_seconds: float | None = None
     quota: Quota | None = None
     needed_log_bytes: int = NEEDED_BYTES
-    #: Writes wait when the log has grown by this much while a snapshot is written or loaded.
+    #: Writes are held back once the log has grown by this much while a snapshot is being written or loaded.
     log_growth_bytes: int | None = None
-    #: Up to this size, the log between two snapshots may be as large as the state, which `quota` measures.
+    #: A snapshot that is due because of the log's size is postponed until the log is as large as the state (as measured by
+    #: `quota`), or has reached this size.
     longest_log_bytes: int = 0
-    #: During an upgrade, a node checks these commands only after it has applied all acknowledged writes.
+    #: Returns whether the feature level (version of the command format) that a command requires depends on the current state.
+    #: During an upgrade, a node validates such a command only after it has applied all acknowledged writes.
     level_depends_on_state: Callable[[bytes], bool] = lambda command: False
-    #: Checks the files of the data directory that are no part of the storage. Blocks. Raises StorageFailed.
+    #: Checks the files in the data directory that `Storage` does not manage. It blocks, and raises StorageFailed.
     check_directory: Callable[[], None] | None = None

@@ -1,6 +1,6 @@
-"""Writes the saves of the Raft core to the disk.
+"""Writes the Raft core's state to disk. Each batch of log entries and hard state is a `Save`.
 
-While a save is in flight, new entries accumulate and form the next save: group commit without a timer.
+While one save is being written, new entries accumulate and form the next save. This gives group commit without a timer.
 """
 
 from __future__ import annotations
@@ -17,18 +17,19 @@ from hraft.node.events import EventLog
 from hraft.raft.types import Save
 from hraft.storage.files import OutOfDescriptors
 
-#: A save of up to this many entries is small: the reactor thread waits for it briefly.
+#: For a save of up to this many entries, the reactor thread blocks briefly for the result, to avoid a thread switch.
 SMALL_SAVE_ENTRIES_COUNT = 2
 STORAGE_RETRY_SECONDS = 1.0
 
 
 class LogWriter:
-    """Writes saves in the writer thread, one at a time.
+    """Writes batches of Raft state (`Save` objects) to disk in the writer thread, one at a time.
 
-    A failed save is never repeated, because it is unknown what a failed fsync left on disk (D1). A full disk is different: it
-    leaves nothing of the save behind, so the same save is retried until there is room (D3). Until then, `NodeRuntime.propose`
-    rejects writes. `DiskSpace` rejects them earlier, as soon as the free space falls below a reserve. A lack of file
-    descriptors is treated like a full disk.
+    If a save fails, the node halts. The save is not retried, because it is unknown what a failed fsync has left on disk.
+
+    A full disk is the exception: it leaves nothing of the save behind, so the same save is retried until there is room.
+    Meanwhile, `NodeRuntime.propose` rejects writes. `DiskSpace` causes writes to be rejected even earlier, as soon as the free
+    space falls below a reserve. Running out of file descriptors is treated like a full disk.
     """
 
     def __init__(
@@ -39,9 +40,11 @@ class LogWriter:
         events: EventLog,
         must_wait: Callable[[], bool] = lambda: False,
     ) -> None:
-        """Call `saved` after each save, and `set_disk_full` with a reason while the disk is full, then with None.
+        """Create a writer that reports through callbacks.
 
-        Saves of entries are delayed while `must_wait` returns true, as if the disk were slow.
+        `saved(save)` is called after each successful save. `set_disk_full` is called with a reason while the disk is full, and
+        with None once it has room again. While `must_wait()` returns true, saves that contain log entries are delayed, as if the
+        disk were slow.
         """
         self._must_wait = must_wait
         self._environment = environment
@@ -53,12 +56,14 @@ class LogWriter:
         self._is_stopped = False
         self._began_at = 0.0
         self.in_flight: Save | None = None
-        #: Why nothing can be saved now, or None.
+        #: Why saves currently fail (a full disk, or no free file descriptor), or None if they succeed.
         self.full_reason: str | None = None
         self._lacks_descriptors = False
-        #: The duration of saves, the number of entries in each, and how often the disk was full.
+        #: The duration of each save.
         self.seconds = Histogram()
+        #: The number of entries in each save.
         self.entries = Histogram(COUNT_BOUNDS)
+        #: How many attempts to save have failed because the disk was full.
         self.full_count = 0
 
     def start(self, save: Save) -> None:
@@ -80,7 +85,8 @@ class LogWriter:
         if self.in_flight.entries and self._must_wait():
             self._retry = self._clock.callLater(self._environment.timing.tick_seconds, self._write)
             return
-        # A small save means few clients, so the reactor thread can wait for it. A large one means many clients.
+        # A small save means that few clients are active, so the reactor thread can afford to block briefly for the result. A
+        # large save means many clients, which the reactor thread must keep serving.
         is_small = len(self.in_flight.entries) <= SMALL_SAVE_ENTRIES_COUNT
         run = self._environment.save_in_writer if is_small else self._environment.run_in_writer
         run(self._environment.storage.save, self.in_flight).addCallbacks(self._done, self._failed)
@@ -104,7 +110,8 @@ class LogWriter:
             return
         self._lacks_descriptors = isinstance(failure.value, OutOfDescriptors)
         if self._lacks_descriptors:
-            self.full_reason = str(failure.value)  # The alarm logs it.
+            # Not logged here, because `_set_disk_full` raises an alarm that logs the reason.
+            self.full_reason = str(failure.value)
         else:
             self.full_count += 1
             if self.full_reason is None:

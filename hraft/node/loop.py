@@ -1,6 +1,7 @@
-"""Decides when a node works: one turn for all events of a turn of the reactor, and ticks at a fixed interval.
+"""Schedules a node's work as turns and ticks.
 
-`hraft.node.runtime` defines what a turn and a tick do.
+A turn processes the Raft core's output once for all events of an event loop iteration. A tick advances the node's timers at a
+fixed interval. `hraft.node.runtime` implements both.
 """
 
 from __future__ import annotations
@@ -16,7 +17,10 @@ from hraft.node.events import EventLog
 
 
 class Loop:
-    """Calls `on_turn` after events, and `on_tick` at each tick. An exception in either of them stops the node."""
+    """Calls `on_turn` once after each batch of events (a "turn"), and `on_tick` at a fixed interval (a "tick").
+
+    An exception in either callback halts the node.
+    """
 
     def __init__(
         self, environment: Environment, events: EventLog, on_turn: Callable[[], None], on_tick: Callable[[], None]
@@ -32,12 +36,16 @@ class Loop:
         self._ticking.clock = environment.clock
         self._next_turn: IDelayedCall | None = None
         self._is_turning = False
-        #: Whether `turn` was called during a turn.
+        #: Whether `turn` was called again while `on_turn` was still running.
         self._needs_another_turn = False
         self.is_stopped = False
 
     def start(self) -> None:
-        """Start the ticks. Missed ticks are skipped, so that messages are read first after a pause of this process (X6)."""
+        """Start the periodic ticks.
+
+        Ticks that are missed while the process is paused, for example by garbage collection, are skipped. So after a pause, the
+        node reads its waiting messages before its timeouts can expire.
+        """
         self._ticking.start(self._tick_seconds, now=False)
         self.wake()
 
@@ -51,20 +59,21 @@ class Loop:
             self._next_turn = None
 
     def wake(self) -> None:
-        """Schedule a turn after all events of the present turn of the reactor. Call this after changing the Raft core."""
+        """Schedule `on_turn` to run after all events of this event loop iteration. Call this after changing the Raft core."""
         if self._next_turn is None and not self.is_stopped:
             self._next_turn = self._clock.callLater(0, self._woken)
 
     def turn_unless_scheduled(self) -> None:
-        """Execute a turn now, unless other events of this reactor turn have scheduled one."""
+        """Run `on_turn` now, unless an earlier event of this event loop iteration has already scheduled it with `wake`."""
         if self._next_turn is None:
             self.turn()
 
     def turn(self) -> None:
-        """Execute a turn now, and a second one if this is called again meanwhile."""
+        """Run `on_turn` now. If this method is called again while `on_turn` is running, run `on_turn` once more afterwards."""
         if self.is_stopped:
             return
-        if self._is_turning:  # A save finished before `LogWriter.start` returned.
+        # A reentrant call. It happens when a disk write finishes so fast that its callback runs inside `LogWriter.start`.
+        if self._is_turning:
             self._needs_another_turn = True
             return
         self._is_turning = True
@@ -78,7 +87,8 @@ class Loop:
             self.fail()
         finally:
             self._is_turning = False
-        if self._needs_another_turn:  # Let the reactor handle other events before a third turn.
+        # `on_turn` has already run twice, so let the reactor handle other events before the third run.
+        if self._needs_another_turn:
             self.wake()
 
     def _woken(self) -> None:
@@ -95,7 +105,7 @@ class Loop:
         self.turn()
 
     def fail(self) -> None:
-        """Stop the node because of the exception that is being handled: the state of the core may be inconsistent (X4)."""
+        """Log the exception that is being handled and halt the node, because the Raft core's state may now be inconsistent."""
         failure = Failure()
         self._events.defect(failure)
         self._halt(f"internal error: {failure.value!r}")

@@ -1,4 +1,4 @@
-"""Tells when a member is down or back, from the connections of this node."""
+"""Reports when another member goes down or comes back, based on this node's connections."""
 
 from __future__ import annotations
 
@@ -7,8 +7,9 @@ from hraft.node.environment import Environment
 from hraft.node.events import EventLog
 from hraft.raft.node import RaftNode
 
-#: How often the connections are checked, and after which time a member without one counts as down.
+#: How often the connections to the other members are checked.
 CONTACT_INTERVAL_SECONDS = 1.0
+#: A member counts as down after it has been disconnected for this long.
 MISSED_SECONDS = 2.0
 
 
@@ -21,12 +22,16 @@ class MemberContact:
         self._node = node
         self._events = events
         self._due_seconds = 0.0
-        #: When each unconnected member was first missed, and those of them that are recorded.
+        #: For each disconnected member, the time at which it was first found to be disconnected.
         self._missed: dict[str, float] = {}
+        #: The disconnected members that have already been reported as down.
         self._recorded: set[str] = set()
 
     def tick(self) -> None:
-        """Look for changes once a second. A member that only restarts its connection is not recorded."""
+        """Check the connections once a second, and report members that have gone down or come back.
+
+        A member that reconnects within MISSED_SECONDS is not reported.
+        """
         now = self._clock.seconds()
         if now < self._due_seconds:
             return

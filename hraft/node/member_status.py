@@ -1,7 +1,8 @@
-"""Exchanges the status of all members between the leader and its followers, for the dashboard and for alarms.
+"""Exchanges the status and the alarms of all members between the leader and its followers.
 
-A follower sends a request while a client watches it, and while it has an alarm, so that the leader can list it and count the full
-disks. Received data expires after some seconds.
+A follower sends the leader a status request while a client, such as the dashboard, is watching the follower. It also sends
+requests while it has an alarm, so that the leader can list the alarm and count the members with full disks. Received data expires
+after some seconds.
 """
 
 from __future__ import annotations
@@ -19,28 +20,31 @@ from hraft.peers.interface import ClusterView, ShareView
 from hraft.raft.node import RaftNode
 from hraft.raft.types import Configuration, NodeStatus, Role
 
-#: How long the member status that was received from the leader is used.
+#: How long a follower keeps using the member status that it has received from the leader.
 VIEW_FRESH_SECONDS = 3.0
 #: How often a node exchanges alarms with the leader.
 VIEW_REPEAT_SECONDS = 1.0
-#: How long the alarm of another member is listed without a new report. hraft 0.2 reports every ten seconds.
+#: Another member's alarm is dropped if it is not reported again within this time. The time must cover nodes of hraft 0.2, which
+#: report only every ten seconds.
 REPORT_SECONDS = 30.0
-#: A member that seems to have lost entries for this time has. Before, a delayed response may be the reason.
+#: The `data_lost` alarm is raised once a member has appeared to lack acknowledged entries for this long. Over a shorter time, the
+#: cause may just be a delayed response.
 DATA_LOST_SECONDS = 5.0
-#: Length of the reason that is part of this report.
+#: An alarm's detail text is truncated to this length when it is reported to other members.
 VIEW_REASON_CHARACTERS = 300
-#: The other kinds concern the whole cluster, and each member raises them itself. So do alarms about differing hashes.
+#: The kinds of alarms that members report to each other. The excluded kinds concern the whole cluster, so each member raises them
+#: itself. Alarms about differing state hashes are not reported either, for the same reason (see `_reports`).
 _REPORTED_KINDS: Final = tuple(kind for kind in ADVICE if kind not in (USERS_MISSING, FOREIGN_MEMBER, SPLIT_BRAIN))
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
-    """The last entry that a member has persisted, how many entries it lacks, and how long it has not responded.
+    """A member's replication progress, as seen by the leader."""
 
-    The first two are None until it has answered the present leader.
-    """
-
+    #: The index of the last entry that the member has persisted. None until the member has responded to the current leader.
     match_index: int | None
+    #: How many entries the member lacks. None until the member has responded to the current leader.
     lag_entries: int | None
+    #: The time since the member last responded.
     silent_seconds: float
 
 
@@ -52,7 +56,11 @@ class _Report(msgspec.Struct, frozen=True):
 
 
 class _Document(msgspec.Struct, frozen=True):
-    """The response of the leader. `alarms` are by member and kind. Earlier releases only have the reasons in `full_disks`."""
+    """The leader's response to a follower's status request.
+
+    `alarms` is keyed by member, then by alarm kind. `full_disks` maps each member with a full disk to the reason; it is the only
+    alarm information that earlier releases send and read.
+    """
 
     members: dict[str, MemberStatus]
     full_disks: dict[str, str]
@@ -64,13 +72,13 @@ _report_decoder = msgspec.json.Decoder(dict[str, _Report])
 
 
 def _reports(alarms: Iterable[Alarm]) -> dict[str, _Report]:
-    """Return the alarms that other members receive, by kind."""
+    """Select the alarms that are reported to other members, and return them keyed by alarm kind."""
     reported = (alarm for alarm in alarms if alarm.kind in _REPORTED_KINDS and not alarm.hashes)
     return {alarm.kind: _Report(alarm.members, alarm.detail[:VIEW_REASON_CHARACTERS]) for alarm in reported}
 
 
 class StatusExchange:
-    """Answers requests while this node leads, and sends them while it follows."""
+    """Shares member status and alarms: a follower sends status requests to the leader, and the leader answers them."""
 
     def __init__(self, environment: Environment, node: RaftNode, alarms: Alarms) -> None:
         self._clock = environment.clock
@@ -79,19 +87,26 @@ class StatusExchange:
         self._node = node
         self._alarms = alarms
         self._is_requesting = False
-        #: Whether the leader may list an alarm of this node. The term and the kinds of the last report, and when to repeat it.
+        #: Whether the leader may still be listing an alarm that this node has reported.
         self._has_reported = False
+        #: The term in which the last report was sent, and the alarm kinds that it contained.
         self._last_sent: tuple[int, tuple[str, ...]] = (0, ())
+        #: When the next report to the leader is due.
         self._due_seconds = 0.0
-        #: The last response, the term of its leader, and when it arrived.
+        #: The member status from the leader's last response.
         self._members: Mapping[str, MemberStatus] = {}
+        #: The term of the leader that sent `_members`.
         self._members_term = 0
+        #: When `_members` was received.
         self._received_seconds = 0.0
-        #: When each member that seems to have lost entries was first seen to.
+        #: For each member that appears to have lost acknowledged entries, the time at which that was first noticed.
         self._lost_since: dict[str, float] = {}
 
     def members(self) -> Mapping[str, MemberStatus]:
-        """Return the status of each member by id. On a follower, this is the last response, or empty if that is too old."""
+        """Return the status of each member by id.
+
+        A follower returns the leader's last response, or an empty mapping if that response is too old or from an earlier term.
+        """
         if self._node.role is Role.LEADER:
             return member_statuses(self._node.status(), self._tick_seconds)
         is_old = self._clock.seconds() - self._received_seconds > VIEW_FRESH_SECONDS
@@ -102,7 +117,10 @@ class StatusExchange:
         return 0.0 if self._node.role is Role.LEADER else self._clock.seconds() - self._received_seconds
 
     def request(self) -> None:
-        """(follower) Report this node's alarms to the leader, and request the status of all members. One request at a time."""
+        """On a follower, report this node's alarms to the leader, and request the status of all members.
+
+        Do nothing if a request is already in flight.
+        """
         leader_id = self._node.known_leader_id
         if self._is_requesting or leader_id is None or self._node.role is Role.LEADER:
             return
@@ -114,7 +132,7 @@ class StatusExchange:
         asking.addCallback(self._received, term, bool(own)).addErrback(lambda _: None).addBoth(self._over)
 
     def answer(self, sender: str, question: ShareView) -> ClusterView:
-        """(leader) Record the alarms of a follower, and return the status of all members."""
+        """On the leader, record the alarms that a follower reports, and return the status and alarms of all members."""
         configuration = self._node.configuration
         if configuration.is_member(sender):
             reports: dict[str, _Report] = {}
@@ -125,18 +143,22 @@ class StatusExchange:
         alarms[self._node.state.node_id] = _reports(self._alarms.own)
         full = {member: each[DISK_FULL].detail for member, each in alarms.items() if DISK_FULL in each}
         members = dict(self.members())
-        if not configuration.feature_level:  # hraft 0.1 knows no None here.
+        # At feature level 0, the follower may run hraft 0.1, which cannot decode a `match_index` of None. So leave out the
+        # members whose `match_index` is unknown.
+        if not configuration.feature_level:
             members = {member: status for member, status in members.items() if status.match_index is not None}
         return ClusterView(msgspec.json.encode(_Document(members, full, alarms)))
 
     def tick(self) -> None:
-        """Exchange alarms while there are any: regularly, and at once after a change or an election. Forget old reports.
+        """Exchange alarms with the leader while there are any, and discard expired reports of other members.
 
-        On the leader, raise an alarm if members have lost data.
+        A follower reports at a fixed interval, and also at once after an election or a change of its alarms. The leader raises an
+        alarm here if members have lost data.
         """
         now, alarms = self._clock.seconds(), self._alarms
         self._report_lost_data(now)
-        # Each leader gets one report in any case: it may list an alarm that has ended with a restart of this node.
+        # Send one report in each term even without an alarm. The leader may still list an alarm that this node reported before it
+        # restarted.
         is_listed = self._has_reported or self._members_term != self._node.current_term
         if self._node.role is not Role.LEADER and (is_listed or alarms.active):
             own = _reports(alarms.own)
@@ -159,14 +181,21 @@ class StatusExchange:
             self._alarms.clear(DATA_LOST)
 
     def _record(self, member: str, reports: Mapping[str, _Report], full_disk: str) -> None:
-        """Record the alarms of a member. Earlier releases only report `full_disk`. Kinds of later releases are ignored."""
+        """Record the alarms that a member has reported.
+
+        `full_disk` is the reason why the member's disk is full, or empty; it is all that earlier releases report. Unknown alarm
+        kinds, which come from later releases, are ignored.
+        """
         if full_disk:
             reports = {DISK_FULL: _Report((member,), full_disk), **reports}
         known = [(kind, reports[kind]) for kind in _REPORTED_KINDS if kind in reports]
         self._alarms.report(member, [Alarm(kind, each.members, each.detail[:VIEW_REASON_CHARACTERS]) for kind, each in known])
 
     def _received(self, answer: ClusterView, term: int, has_reported: bool) -> None:
-        """Store a response. One that cannot be decoded is from a later release, and ignored by the caller."""
+        """Store the leader's response to a status request. `has_reported` is whether the request contained alarms.
+
+        A response from a later release may fail to decode. The exception is then ignored by the errback in `request`.
+        """
         self._has_reported = has_reported
         document = _documents.decode(answer.document)
         self._members, self._members_term, self._received_seconds = document.members, term, self._clock.seconds()
@@ -180,7 +209,7 @@ class StatusExchange:
 
 
 def member_statuses(status: NodeStatus, tick_seconds: float) -> dict[str, MemberStatus]:
-    """(leader) Return the status of all members, this node included. Empty on a follower."""
+    """Return the status of all members by id, including the leader itself. The result is empty if this node does not lead."""
     if status.role is not Role.LEADER:
         return {}
     last_index = status.last.index

@@ -1,7 +1,7 @@
-"""Membership on the leader: joining, promoting and removing nodes, and transferring leadership.
+"""The leader's handling of membership requests: joining, promoting and removing nodes, and transferring leadership.
 
-`hraft.raft.membership` decides which changes are safe. This module decides how long to wait, and for what. All requests are safe
-to repeat: what is done already succeeds at once (M20).
+`hraft.raft.membership` decides which changes are safe. This module decides what to wait for, and for how long. All requests are
+idempotent: a request for a change that is already done succeeds at once.
 """
 
 from __future__ import annotations
@@ -25,10 +25,12 @@ from hraft.raft.types import Configuration, EntryId, Role
 
 
 def id_to_join(name: str, configuration: Configuration, choose: Callable[[int, int], int]) -> str:
-    """Return the id with which a node without data can join under this name.
+    """Return the Raft id under which a node with an empty data directory can join with the given name.
 
-    Never that of a voter or a former member: it has lost their votes and entries (D19). A learner has given none, and continues.
-    Before feature level 1, names and ids are the same, because hraft 0.1 could not start with such an id again.
+    The id of a voter or a former member is never reused, because the joining node lacks the votes and entries that were recorded
+    under that id. Such a name gets a new id with a random suffix. A learner has never voted, so its id can be reused.
+
+    Below feature level 1, the id always equals the name, because hraft 0.1 could not restart with a suffixed id.
     """
     if find_id(name, (*configuration.voters, *configuration.removed)) is not None and configuration.feature_level:
         return find_id(name, configuration.learners) or later_id(name, choose(0, 2**32 - 1))
@@ -36,15 +38,15 @@ def id_to_join(name: str, configuration: Configuration, choose: Callable[[int, i
 
 
 class _Joiner:
-    """A node that waits to join. `deferred` was called if it was answered, or if the client has cancelled it."""
+    """A pending request of a node to join. `deferred.called` is true once it was answered, or cancelled by the client."""
 
     def __init__(self, request: ForwardJoin, deadline: float) -> None:
         self.node_id = request.node_id
         self.address = request.address
-        #: Whether it stays a learner.
+        #: Whether the node remains a learner instead of being promoted to voter.
         self.is_replica = bool(request.learner)
         self.deadline = deadline
-        #: Why the change could not be appended yet.
+        #: The temporary refusal that has kept the membership change out of the log so far, or None.
         self.refused: ChangeRefused | None = None
         self.deferred: Deferred[JoinOutcome] = Deferred()
 
@@ -58,10 +60,12 @@ class _Joiner:
 
 
 class JoinRequests:
-    """(leader) Adds nodes: connects back to each, makes it a learner, and waits until it is a voter (Section 4.2.1).
+    """Adds nodes to the cluster while this node is the leader.
 
-    Requests are refused before anything changes. A mistyped address, a node of another cluster or a second node with the same id
-    must never endanger the quorum (M8, M13, M15, M16).
+    The leader connects back to each joining node, adds it as a learner, and waits until it has become a voter (Section 4.2.1).
+
+    Invalid requests are rejected before the configuration changes. A mistyped address, a node of another cluster, or a second
+    node with the same id must never endanger the quorum.
     """
 
     def __init__(self, environment: Environment, node: RaftNode, wake: Callable[[], None]) -> None:
@@ -85,7 +89,8 @@ class JoinRequests:
             if known_address == address:
                 self._check_not_wiped(node_id, request.empty_log)
             if node_id in node.configuration.removed:
-                # Refuse with this reason, not because the old node does not respond.
+                # For a removed id, `with_learner` raises ChangeRefused. Call it now, so that the error names the removal and not
+                # a failure to connect to the old node.
                 node.configuration.with_learner(node_id, address)
         except ChangeRefused as refusal:
             return fail(refusal)
@@ -107,7 +112,7 @@ class JoinRequests:
         return dialling
 
     def check(self) -> None:
-        """Answer the requests that are decided, after a commit or a change of the role."""
+        """Answer the join requests whose outcome is now known. Called after a commit or a change of this node's role."""
         if not self.pending:
             return
         leads = self._node.role is Role.LEADER
@@ -119,7 +124,7 @@ class JoinRequests:
         self.pending = [joiner for joiner in self.pending if not joiner.deferred.called]
 
     def tick(self) -> None:
-        """Retry changes that had to wait for another one, and fail requests that took too long."""
+        """Retry the joins that had to wait for another membership change, and end those whose deadline has passed."""
         now = self._clock.seconds()
         for joiner in self.pending[:]:
             if joiner.refused is not None:
@@ -136,7 +141,10 @@ class JoinRequests:
     # --- one joiner ------------------------------------------------------------------------------
 
     def _check_not_wiped(self, node_id: str, empty_log: bool | None) -> None:
-        """Refuse a voter that has lost its log: it could help to elect a leader that lacks committed entries (D19)."""
+        """Raise ChangeRefused if the joining node has the id of a voter but has lost that voter's log.
+
+        Such a node could help to elect a leader that lacks committed entries.
+        """
         if node_id not in self._node.configuration.voters:
             return
         if empty_log:
@@ -145,7 +153,8 @@ class JoinRequests:
                 f"start it with another --id. If the disk of the voter was wiped or lost, {_replacement(node_id)}"
             )
         if node_id in self._node.wiped_peers:
-            # A delayed response can look the same until the next one arrives, so the refusal is temporary.
+            # A delayed response from the node can look like a lost log until its next response arrives, so the refusal is
+            # temporary.
             raise _not_now(
                 f"the log of {node_id!r} ends before entries that it had acknowledged; if this persists, its disk has lost data: "
                 f"{_replacement(node_id)}"
@@ -181,7 +190,10 @@ class JoinRequests:
         return dialling.addCallbacks(answered, is_gone).addCallback(refuse)
 
     def _role_of(self, joiner: _Joiner) -> str | None:
-        """Return the role of the node once it is final: committed, and not to be promoted later."""
+        """Return the joining node's final role, "voter" or "learner", or None if the join is not complete yet.
+
+        A role is final once its configuration is committed and no promotion is to follow.
+        """
         configuration = self._node.configuration
         if not self._node.is_configuration_committed or configuration.members.get(joiner.node_id) != joiner.address:
             return None
@@ -190,7 +202,11 @@ class JoinRequests:
         return "learner" if joiner.is_replica and joiner.node_id in configuration.replicas else None
 
     def _move_leader(self, joiner: _Joiner) -> Deferred[JoinOutcome]:
-        """Change the address of this leader. Only allowed if there is no other voter that could check the address."""
+        """Handle a join request with the leader's own id, which changes the leader's address in the configuration.
+
+        This is allowed only if the leader is the sole voter. Otherwise another voter must lead, so that it can verify the
+        address.
+        """
         if joiner.address != self._own_address:
             place = f"{joiner.node_id!r} is the leader of this cluster, at {self._own_address}"
             return fail(ChangeRefused(f"{place}; start the new node with another --id"))
@@ -199,13 +215,17 @@ class JoinRequests:
         return self._admit(joiner)
 
     def _dial_back(self, node_id: str, address: str, empty_log: bool | None) -> Deferred[Any]:
-        """Connect to the node, and fail unless it has the id that it claims (M8)."""
+        """Connect to the joining node's address, and fail unless the node there has the claimed id.
+
+        A wrong or unreachable address is thus rejected before it can endanger the quorum.
+        """
         dialling: Deferred[Any] = maybeDeferred(self._transport.dial_back, address)
         dialling.addCallback(self._check_identity, node_id, address)
         old_address = self._node.configuration.members.get(node_id)
         if old_address is not None and old_address != address:
             dialling.addCallback(self._check_moved, old_address, address)
-            # Only now: a new node with the id of a healthy member is no reason to remove that member.
+            # Check for a lost log only after `_check_moved`. The lost-log error advises replacing the member, which would be
+            # wrong if the member is healthy and a new node merely uses its id.
             dialling.addCallback(lambda _: self._check_not_wiped(node_id, empty_log))
         return dialling
 
@@ -218,7 +238,10 @@ class JoinRequests:
         return identity
 
     def _check_moved(self, moved: PeerIdentity, old_address: str, address: str) -> Deferred[Any]:
-        """Allow a member to change its address, unless another process responds at the old one: it could vote twice (M16)."""
+        """Allow a member to change its address, unless another process with the same id still responds at the old address.
+
+        Two processes with one id could cast two votes in the same election.
+        """
         node_id = moved.node_id
 
         def answered(identity: PeerIdentity) -> None:
@@ -246,7 +269,7 @@ class JoinRequests:
         return joiner.deferred
 
     def _try(self, joiner: _Joiner) -> None:
-        """Append the change. If it is refused temporarily, the next tick retries it."""
+        """Append the entry that adds the node as a learner. If that is refused temporarily, the next tick retries it."""
         joiner.refused = None
         try:
             if self._namesake(joiner.node_id) is not None:
@@ -275,7 +298,7 @@ class JoinRequests:
 
 
 def _replacement(node_id: str) -> str:
-    """Return what to do about a member that has lost its data."""
+    """Return the advice, for an error message, on how to replace a member that has lost its data."""
     return f"run `hraft members replace {name_of(node_id)}`, and start the node again with an empty data directory"
 
 
@@ -284,7 +307,10 @@ def _not_now(reason: str) -> ChangeRefused:
 
 
 def _interrupted(failure: Failure) -> NoReturn:
-    """Refuse a join whose check was cancelled, as a transport does when it stops. It is unknown which node has the address."""
+    """Turn the cancellation of a join's address check into a temporary refusal.
+
+    The transport cancels the check when it stops. The join cannot proceed, because it is unknown which node has the address.
+    """
     failure.trap(CancelledError)
     raise _not_now("the leader stopped before it had checked the address; it is safe to repeat the join")
 
@@ -300,12 +326,13 @@ def _check(node_id: str, address: str) -> None:
 
 _T = TypeVar("_T")
 
-#: How long to retry a change: a new leader had no contact with all nodes yet, or an earlier change is uncommitted.
+#: For how many election timeouts a temporarily refused membership change is retried. Such a refusal occurs while a new leader has
+#: not had contact with all nodes yet, or while an earlier change is uncommitted.
 _ELECTION_TIMEOUTS_COUNT = 2
 
 
 class MembershipChanges:
-    """(leader) Removes, replaces and promotes members, and transfers leadership to them."""
+    """Removes, replaces and promotes members, and transfers leadership to them, while this node is the leader."""
 
     def __init__(
         self,
@@ -325,9 +352,11 @@ class MembershipChanges:
         self._timeout_seconds = self._tries_count * timing.tick_seconds
 
     async def change(self, request: ForwardChange) -> ChangeOutcome:
-        """Make a change and wait until it is committed. The request and the result have the name of a member, or its id.
+        """Make a membership change and wait until it is committed.
 
-        Raises NotLeader, ChangeRefused, or OutcomeUnknown if the change may still be rolled back.
+        The request may identify the member by its name or by its id. The result contains the name.
+
+        Raises NotLeader or ChangeRefused. Raises OutcomeUnknown if the change was appended but may still be rolled back.
         """
         if self._node.role is not Role.LEADER:
             raise NotLeader(self._node.leader_id)
@@ -359,12 +388,15 @@ class MembershipChanges:
         return None
 
     def _is_removed(self, node_id: str) -> bool:
-        """Return whether this is the id or the name of a former member, and not of a member."""
+        """Return whether `node_id` is the id or the name of a removed member, and not the id of a current member."""
         configuration = self._node.configuration
         return not configuration.is_member(node_id) and find_id(node_id, configuration.removed) is not None
 
     async def _replace(self, node_id: str) -> ChangeOutcome:
-        """Remove a member unless it still has its data. A new node can then join under its name, with an id of its own."""
+        """Remove a member that has lost its data or does not respond, so that a new node can join under its name.
+
+        The new node gets an id of its own.
+        """
         if not self._node.configuration.feature_level:
             waits_for = ", ".join(map(name_of, self._upgrade_waits_for()))
             raise ChangeRefused(
@@ -376,19 +408,20 @@ class MembershipChanges:
         return await self._remove(node_id)
 
     def _responds(self, node_id: str) -> bool | None:
-        """Return None if the node is no follower of this one."""
+        """Return whether a follower has responded within the election timeout; None if `node_id` is not a follower."""
         follower = self._node.status().followers.get(node_id)
         return None if follower is None else follower.ticks_since_contact < self._election_timeout_ticks
 
     def _check_lost(self, node_id: str) -> None:
-        """Raise ChangeRefused while a member responds, unless its disk has lost what it had acknowledged."""
+        """Raise ChangeRefused if the member still responds, unless it has lost entries that it had acknowledged."""
         if node_id == self._node.state.node_id or (self._responds(node_id) and node_id not in self._node.wiped_peers):
             raise _not_now(f"{name_of(node_id)!r} responds and has its data; to replace it anyway, stop it first")
 
     async def _transfer_away(self) -> None:
-        """Transfer leadership before this leader is removed. If that fails, it steps down once its removal is committed.
+        """Try to transfer leadership to another voter, because this leader is about to be removed.
 
-        Raises NotLeader once another node leads, which can then remove this one.
+        Raises NotLeader if the transfer succeeds, so that the request is retried on the new leader. Returns normally if the
+        transfer fails; this leader then removes itself, and steps down once the removal is committed.
         """
         node = self._node
         await self._retry(lambda: node.check_removal(node.state.node_id))
@@ -421,7 +454,10 @@ class MembershipChanges:
         return ChangeOutcome(0, node.leader_id or "")
 
     def _begin_transfer(self, node_id: str) -> None:
-        """Writes wait during a transfer, so none begins to a voter that does not respond."""
+        """Start a leadership transfer to `node_id`, or to the best voter if `node_id` is empty.
+
+        A transfer to an unresponsive voter is refused, because writes are blocked for as long as a transfer lasts.
+        """
         if node_id in self._node.configuration.voters and self._responds(node_id) is False:
             raise _not_now(f"{name_of(node_id)!r} does not respond, so it cannot take over")
         self._node.transfer(node_id or None)
@@ -455,12 +491,13 @@ class MembershipChanges:
 
 
 _CHECK_SECONDS = 0.25
-#: The most time that is counted between two checks, so that members do not seem unresponsive after a pause of this process.
+#: The most time that one interval between two checks adds to a member's time without a response. Without this cap, all members
+#: would seem unresponsive after this process was paused.
 _STALL_SECONDS = 1.0
 
 
 class DeadMemberRemoval:
-    """(leader) Removes members that have not responded for --reap-after, one at a time, and only if that is safe."""
+    """On the leader, removes members that have not responded for --reap-after, one at a time, and only if that is safe."""
 
     def __init__(self, environment: Environment, node: RaftNode, wake: Callable[[], None], events: EventLog) -> None:
         clock = self._clock = environment.clock
@@ -469,16 +506,18 @@ class DeadMemberRemoval:
         self._events = events
         self._after_seconds = environment.precautions.reap_after_seconds
         self._silent_ticks = environment.timing.election_timeout_ticks
-        #: The term, the time in it, and when each member last responded by that time.
+        #: The term in which the times below were measured. They are reset in each new term.
         self._term = 0
+        #: How long this node has led in that term, not counting long pauses of this process.
         self._seconds = 0.0
         self._checked_at = clock.seconds()
+        #: For each member, the value that `_seconds` had when the member last responded.
         self._heard_at: dict[str, float] = {}
-        #: Why a member could not be removed. Each reason is logged once.
+        #: For each member that could not be removed, the last reason. It is kept so that the same reason is logged only once.
         self._refusals: dict[str, str] = {}
 
     def tick(self) -> None:
-        """Check how long each member has not responded, and remove one if it is due."""
+        """Remove the member that has been unresponsive the longest, if it has reached the --reap-after limit."""
         if self._after_seconds is None or self._node.role is not Role.LEADER:
             return
         now = self._clock.seconds()
@@ -520,7 +559,11 @@ _GRACE_TICKS = 10
 
 
 class RemovedMembers:
-    """The nodes that were removed. Calls `removed(index)`, maybe more than once, if this node is one of them."""
+    """Reacts to the removal of members from the cluster.
+
+    Connections to removed nodes are closed after a grace period. If this node itself is removed, `removed(index)` is called with
+    the index of the removing entry, possibly more than once.
+    """
 
     def __init__(self, environment: Environment, node: RaftNode, applier: Applier, removed: Callable[[int], None]) -> None:
         self._node_id = environment.node_id
@@ -528,13 +571,14 @@ class RemovedMembers:
         self._applier = applier
         self._transport = environment.transport
         self.removed = removed
-        #: The last configuration that was handled.
+        #: The last configuration that `configuration_applied` has processed.
         self.configuration = Configuration()
-        #: The ticks until the connection to a removed node is closed. It may still wait for the response to its own removal.
+        #: For each removed node, the ticks until its connection is closed. The delay lets the node receive the response to its
+        #: own removal request.
         self._ticks_left: dict[str, int] = {}
 
     def removal_index(self, node_id: str) -> int | None:
-        """Return the entry that removed a node, or None."""
+        """Return the index of the log entry that removed a node, or None if no such entry has been applied."""
         if node_id not in self._applier.configuration.removed:
             return None
         return self._node.state.configurations.removal_index(node_id)
@@ -549,7 +593,10 @@ class RemovedMembers:
                 self._ticks_left[node_id] = _GRACE_TICKS
 
     def tick(self) -> None:
-        """Close connections to removed nodes. When they reconnect, they receive the reason (M12)."""
+        """Close the connections to removed nodes whose grace period is over.
+
+        When such a node reconnects, it is notified of its removal, and stops serving clients.
+        """
         for node_id, ticks in list(self._ticks_left.items()):
             self._ticks_left[node_id] = ticks - 1
             if ticks <= 0:

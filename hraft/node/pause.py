@@ -1,25 +1,26 @@
-"""`Pause`: whether a node refuses its clients for the time being, while it keeps taking part in Raft.
+"""Lets a node temporarily reject client requests while it keeps taking part in Raft.
 
-`hraft.server.split_brain` decides that. This object only holds the decision, for the parts that serve clients.
+`hraft.server.split_brain` decides when to pause. `Pause` only stores that decision for the components that serve clients.
 """
 
 from __future__ import annotations
 
 from twisted.internet.defer import Deferred, succeed
 
-#: The reason if the node stops before it has decided.
+#: The reason given to waiting clients if the node stops before it has decided whether to serve them.
 STOPPING = "this node is stopping; use another node"
 _UNDECIDED = "this node is checking whether another cluster responds at the addresses in --join"
 
 
 class Pause:
-    """The node is in one of three states: it serves clients, it refuses them, or it has not decided yet.
+    """Whether the node serves clients. There are three states: serving, rejecting, and undecided.
 
-    The last state only occurs for a moment after a start. Requests wait for the decision instead of failing.
+    The node is undecided only briefly after startup, while it checks for a split brain. During that time, requests wait for the
+    decision instead of failing.
     """
 
     def __init__(self) -> None:
-        #: Why the node does not serve clients, or an empty string. Clients can read this without a login.
+        #: Why the node does not serve clients, or an empty string if it does. Unauthenticated clients can read this text.
         self.reason = ""
         self._waiting: dict[Deferred[None], None] = {}
 
@@ -32,15 +33,15 @@ class Pause:
         self.reason = _UNDECIDED
 
     def decide(self, reason: str) -> None:
-        """Refuse clients for this reason from now on. With an empty reason, serve them."""
+        """Reject clients with `reason` from now on, or serve them if `reason` is empty. Resume the requests that were waiting."""
         self.reason = reason
         waiting, self._waiting = self._waiting, {}
         for request in waiting:
-            if not request.called:  # The callbacks of an earlier request may have cancelled it.
+            if not request.called:  # The callbacks of an earlier request in this loop may have cancelled this request.
                 request.callback(None)
 
     def when_decided(self) -> Deferred[None]:
-        """Fire as soon as the node either serves or refuses clients."""
+        """Return a Deferred that fires as soon as the node has decided whether to serve or reject clients."""
         if not self.is_undecided:
             return succeed(None)
         request: Deferred[None] = Deferred(lambda cancelled: self._waiting.pop(cancelled, None))

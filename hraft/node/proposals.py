@@ -1,7 +1,8 @@
-"""Pending writes: clients that wait until their entry is applied. Each gets exactly one result.
+"""Tracks proposed writes whose clients wait for their log entry to be applied. Each write gets exactly one result.
 
-One queue in the order of indexes, which is the order of deadlines too: a leader's proposals have increasing indexes, and all that
-could be replaced are failed when it stops leading.
+The proposals are kept in a single queue, which is sorted both by log index and by deadline. The two orders agree because a
+leader's proposals have increasing indexes, and because a leader that steps down fails all proposals whose entries could still be
+overwritten.
 """
 
 from __future__ import annotations
@@ -19,7 +20,10 @@ from hraft.raft.types import EntryId
 
 
 class Applied(msgspec.Struct, frozen=True, gc=False):
-    """The result of a command, and the index of its entry. `forwarded_to` is the leader, if that was another node."""
+    """The result of an applied command, and the index of its log entry.
+
+    `forwarded_to` is the name of the leader if the command was forwarded to another node, and otherwise None.
+    """
 
     index: int
     result: Any
@@ -29,7 +33,7 @@ class Applied(msgspec.Struct, frozen=True, gc=False):
 class _Proposal(msgspec.Struct, frozen=True):
     entry_id: EntryId
     deadline: float
-    #: Already called if the client has cancelled it. Its entry may still be committed (C7).
+    #: Fires with the result. If the client cancels it, it has fired early, but the entry may still be committed.
     deferred: Deferred[Applied]
 
 
@@ -40,18 +44,21 @@ class Proposals:
         self._answers = answers
         self._timeout_seconds = timeout_seconds
         self.pending: deque[_Proposal] = deque()
-        #: The number of proposals by their result.
+        #: How many proposals were applied, were dropped (certainly not executed), or ended with an unknown outcome.
         self.applied_count = self.dropped_count = self.unknown_count = 0
 
     def wait(self, entry_id: EntryId, now: float) -> Deferred[Applied]:
-        """Wait for an entry that was just proposed. Cancelling the Deferred does not withdraw the entry."""
+        """Return a Deferred that fires when a newly proposed entry is applied. Cancelling it does not withdraw the entry."""
         assert not self.pending or self.pending[-1].entry_id.index < entry_id.index, (self.pending[-1].entry_id, entry_id)
         deferred: Deferred[Applied] = Deferred()
         self.pending.append(_Proposal(entry_id, now + self._timeout_seconds, deferred))
         return deferred
 
     def applied(self, entry_id: EntryId, result: Any) -> None:
-        """Answer the proposal for an applied entry. A proposal for another entry at its index was dropped (C4)."""
+        """Deliver `result` to the proposal that waits for the applied entry.
+
+        A proposal with the same index but another term was overwritten by a later leader, and fails with ProposalDropped.
+        """
         pending = self.pending
         while pending and pending[0].entry_id.index <= entry_id.index:
             proposal = pending.popleft()
@@ -84,14 +91,14 @@ class Proposals:
             self._fail_all(expired, OutcomeUnknown, reason)
 
     def fail_after(self, index: int, reason: str) -> None:
-        """Fail the proposals for entries after `index`, whose outcome this node cannot determine (C5)."""
+        """Fail the proposals for entries after `index` with OutcomeUnknown: this node cannot determine whether they commit."""
         overtaken = []
         while self.pending and self.pending[-1].entry_id.index > index:
             overtaken.append(self.pending.pop())
         self._fail_all(overtaken[::-1], OutcomeUnknown, reason)
 
     def fail_until(self, index: int, reason: str) -> None:
-        """Fail the proposals for entries up to `index`, which will not be applied one by one."""
+        """Fail the proposals for entries up to `index` with OutcomeUnknown, because a snapshot replaces those entries."""
         replaced = []
         while self.pending and self.pending[0].entry_id.index <= index:
             replaced.append(self.pending.popleft())

@@ -1,6 +1,6 @@
-"""Linearizable reads (Section 6.4): pending reads, the leader's lease, and how old the state of this node may be.
+"""Linearizable reads (Section 6.4): pending reads, the leader's lease, and a bound on how stale this node's state is.
 
-`hraft.raft.read_index` has the heartbeat rounds that confirm the leader.
+The heartbeat rounds with which a leader confirms that it still leads are in `hraft.raft.read_index`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,11 @@ from hraft.raft.types import WAITING_READS_COUNT, AppendEntries, ReadReady, Role
 
 
 class _Read(msgspec.Struct, frozen=True):
-    """A pending read. `is_local`: its index must be applied on this node. A read of a follower is applied there."""
+    """A pending linearizable read.
+
+    If `is_local` is true, the read waits until this node has applied its read index. It is false when the leader confirms a read
+    for a follower, because the follower then waits for the index itself.
+    """
 
     deferred: Deferred[int]
     deadline: float
@@ -34,7 +38,11 @@ class _Read(msgspec.Struct, frozen=True):
 
 
 class PendingReads:
-    """Reads that wait until the leader is confirmed, and then until their read index is applied on this node."""
+    """Linearizable reads in progress.
+
+    Each read waits in two stages. First, a majority confirms the leader, whose commit index becomes the read index. Then this
+    node must apply its log up to the read index.
+    """
 
     def __init__(
         self,
@@ -46,11 +54,12 @@ class PendingReads:
         self._timeout_seconds = timeout_seconds
         self._count_limit = count_limit
         self._ids = count(1)
-        #: By id. All have the same timeout, so they are in the order of their deadlines.
+        #: The reads by id. All reads have the same timeout, so the insertion order is also the order of their deadlines.
         self._pending: dict[int, _Read] = {}
         #: Confirmed reads whose index is not yet applied: a heap of (read index, read id).
         self._unapplied: list[tuple[int, int]] = []
-        #: (follower) Reads that arrived in the present turn. One request to the leader will confirm them all.
+        #: On a follower, the ids of the reads that arrived in this event loop iteration. A single request to the leader will
+        #: confirm them all.
         self.gathered: list[int] = []
         self._applied_index = 0
 
@@ -58,13 +67,16 @@ class PendingReads:
         return len(self._pending)
 
     def next_id(self) -> int:
-        """Return a new, unique id (R4). Raises ReadFailed if too many reads are pending."""
+        """Return a read id that was never used before, not even for a retry. Raises ReadFailed if too many reads are pending."""
         if len(self._pending) >= self._count_limit:
             raise ReadFailed(f"{self._count_limit} reads are already pending; try again later")
         return next(self._ids)
 
     def wait(self, read_id: int, now: float, is_local: bool = True) -> Deferred[int]:
-        """Wait for `read_id` to be confirmed, and if `is_local`, for its index to be applied."""
+        """Return a Deferred that fires with the read index once the read is confirmed.
+
+        If `is_local` is true, the Deferred also waits until this node has applied that index.
+        """
 
         def cancelled(_: Deferred[int]) -> None:
             self._pending.pop(read_id, None)
@@ -74,7 +86,10 @@ class PendingReads:
         return waiting
 
     def at(self, index: int, now: float) -> Deferred[int]:
-        """Wait only until `index` is applied, for a read that needs no confirmation. Raises ReadFailed."""
+        """Return a Deferred that fires once `index` is applied, for a read that needs no confirmation of the leader.
+
+        Raises ReadFailed if too many reads are pending.
+        """
         if index <= self._applied_index:
             return succeed(index)
         read_id = self.next_id()
@@ -83,16 +98,17 @@ class PendingReads:
         return reading
 
     def gather(self, now: float) -> Deferred[int]:
-        """(follower) Wait for the request that is sent to the leader at the end of this turn.
+        """On a follower, add a read to the batch that is sent to the leader at the end of this event loop iteration.
 
-        A request that was already sent cannot confirm this read: the response may be older than the read.
+        The read cannot share a request that was already sent, because the leader may have chosen that request's read index before
+        this read began. The returned Deferred fires once the read is confirmed and its read index is applied.
         """
         read_id = self.next_id()
         self.gathered.append(read_id)
         return self.wait(read_id, now)
 
     def confirmed(self, reads: tuple[ReadReady, ...]) -> None:
-        """Handle the results of the Raft core."""
+        """Process the reads that the Raft core has confirmed or rejected."""
         self._answers.each(self._ready, reads)
 
     def _ready(self, ready: ReadReady) -> None:
@@ -102,7 +118,7 @@ class PendingReads:
             self.confirm(ready.read_id, ready.read_index)
 
     def confirm(self, read_id: int, read_index: int) -> None:
-        """Answer a read whose leader was confirmed, now or once its index is applied on this node."""
+        """Record the read index of a confirmed read, and answer the read now or once this node has applied that index."""
         read = self._pending.get(read_id)
         if read is None:
             return
@@ -117,7 +133,7 @@ class PendingReads:
             read.deferred.callback(read_index)
 
     def fail(self, read_ids: Iterable[int], reason: str) -> None:
-        """Fail those of these reads that are still pending."""
+        """Fail the given reads with ReadFailed, skipping any that have already completed."""
 
         def fail(read: _Read) -> None:
             if not read.deferred.called:
@@ -127,7 +143,7 @@ class PendingReads:
             self._answers.each(fail, failed)
 
     def applied(self, index: int) -> None:
-        """Answer the reads that waited until `index` was applied (R7)."""
+        """Record that the log is applied up to `index`, and answer the reads whose read index has now been reached."""
         self._applied_index = index
         if self._unapplied and self._unapplied[0][0] <= index:
             self._answers.each(lambda read: self._answer(read[1], read[0]), self._take_applied())
@@ -138,7 +154,9 @@ class PendingReads:
 
     def expire(self, now: float) -> None:
         """Fail the reads whose deadline has passed."""
-        if self._answers.work.jobs_count:  # They may be confirmed already, and only wait for their turn.
+        # Expire nothing while `Answers` has a backlog. Overdue reads may already be confirmed, and only be queued for their
+        # answer.
+        if self._answers.work.jobs_count:
             return
         expired = []
         for read_id, read in self._pending.items():
@@ -146,7 +164,7 @@ class PendingReads:
                 break
             expired.append(read_id)
         self.fail(expired, f"not confirmed within {self._timeout_seconds:g} s: the cluster has no quorum, or this node is behind")
-        if len(self._unapplied) > len(self._pending):  # Some have expired or were cancelled.
+        if len(self._unapplied) > len(self._pending):  # The heap contains reads that expired or were cancelled, so remove them.
             self._unapplied = [waiting for waiting in self._unapplied if waiting[1] in self._pending]
             heapify(self._unapplied)
 
@@ -156,26 +174,28 @@ class PendingReads:
         self.fail(list(self._pending), reason)
 
 
-#: The share of the time for which a voter elects no other leader that is used as the lease. The rest is the margin for clocks
-#: that run at different rates: a voter's clock may run faster than the leader's by a quarter.
+#: After a heartbeat, a voter helps to elect no other leader for a certain time. The leader's lease lasts this fraction of that
+#: time. The rest is a margin for clock drift: a voter's clock may run up to 25% faster than the leader's.
 LEASE_SHARE = 0.8
 
 
 def lease_seconds(timing: Timing) -> float:
-    """Return how long a lease lasts after the heartbeat that renewed it was sent.
+    """Return how long the leader's lease lasts, counted from when the heartbeat that renewed it was sent.
 
-    A voter counts an election timeout in ticks, and two of them may take no time: a tick that is late by almost its whole
-    interval can fire right after the heartbeat was read, and the next one, which is on time, right after that.
+    Two ticks are subtracted from the election timeout, because a voter counts the timeout in ticks, and two ticks may pass in
+    almost no time. A tick that is late by almost its whole interval can fire right after the voter has read the heartbeat. The
+    next tick, which is on time, then follows immediately.
     """
     return (timing.election_timeout_ticks - 2) * timing.tick_seconds * LEASE_SHARE
 
 
 class LeaderLease:
-    """The time for which this leader may serve reads without asking the others (Section 6.4.1).
+    """The period during which this leader may serve reads without contacting the other nodes (Section 6.4.1).
 
-    When a majority has answered a round of heartbeats, no other leader was elected before that round was sent, nor will be for
-    an election timeout after. The time is taken before the messages are sent, from a clock that continues while the process is
-    stopped. Ticks do not.
+    Once a majority has acknowledged a round of heartbeats, no other leader was elected before that round was sent, and none will
+    be for an election timeout afterwards. The lease therefore starts at a time that is taken just before the round is sent.
+
+    The lease is measured with the clock and not in ticks, because the clock keeps running while the process is paused.
     """
 
     def __init__(self, clock: IReactorTime, node: RaftNode, timing: Timing) -> None:
@@ -183,26 +203,28 @@ class LeaderLease:
         self._node = node
         self._lease_seconds = lease_seconds(timing)
         self._term = 0
-        #: The last round of this term that was sent.
+        #: The number of the last heartbeat round that was sent in this term.
         self.last_round = 0
-        #: Unconfirmed rounds, each as the first round of a turn and when that turn began.
+        #: The heartbeat rounds that no majority has acknowledged yet. Rounds that were sent together share one item: (number of
+        #: the first round, a time just before they were sent).
         self._rounds: deque[tuple[int, float]] = deque()
         self._confirmed_at: float | None = None
 
     def reset(self) -> None:
-        """Start again, because the role or the term has changed."""
+        """Discard the lease and all recorded heartbeat rounds. Called when this node's role or term has changed."""
         self._term, self.last_round, self._confirmed_at = self._node.current_term, 0, None
         self._rounds.clear()
 
     def rounds_sent(self, last_round: int, turn_began_at: float) -> None:
-        """Record the rounds that were sent in the turn that began at that time."""
+        """Record that the new heartbeat rounds up to `last_round` were sent, all of them after the time `turn_began_at`."""
         self._rounds.append((self.last_round + 1, turn_began_at))
         self.last_round = last_round
 
     def is_valid(self) -> bool:
-        """Return whether no other node can lead at this moment, so that this node's state can be read without asking others.
+        """Return whether the lease holds: no other node can be the leader now, so a read needs no confirmation by a majority.
 
-        The result refers to the moment of the call. A read that began earlier is linearizable, however late it is answered.
+        The result refers to the moment of the call. If it is true, a read that began before the call is linearizable, however
+        late the read is answered.
         """
         if not self._node.may_hold_lease:
             return False
@@ -210,7 +232,10 @@ class LeaderLease:
         return confirmed_at is not None and self._clock.seconds() < confirmed_at + self._lease_seconds
 
     def confirmed_at(self) -> float | None:
-        """Return when the last confirmed round was sent; None if there is none, or if this node does not lead."""
+        """Return the send time of the last heartbeat round that a majority has acknowledged.
+
+        Return None if there is no such round, or if this node is not the leader.
+        """
         if self._node.role is not Role.LEADER or self._node.current_term != self._term:
             return None
         confirmed_round = self._node.confirmed_round if self._rounds else 0
@@ -220,11 +245,15 @@ class LeaderLease:
 
 
 class Staleness:
-    """How old the state of this node may be: since when it certainly contains everything that was acknowledged.
+    """Estimates how stale this node's state is: the time since it certainly contained every acknowledged write.
 
-    A leader derives it from its confirmed heartbeats, and a follower from the commit index in its leader's messages. But a
-    message may be much older than its arrival. So a follower also requests a read index once in each election timeout, which is
-    younger than the request. Messages only count for an election timeout after the last such proof.
+    A leader uses the send time of its last heartbeat round that a majority has acknowledged.
+
+    A follower uses the commit index in the leader's messages: once it has applied that index, it was up to date when the message
+    was sent. But the follower only sees the arrival time, and a message may have been delayed for long. So once per election
+    timeout, the follower also requests a read index. The leader chooses that index after the request was sent, so applying it
+    proves that the follower is up to date as of the request. The arrival times of messages are trusted only up to one election
+    timeout after the last such proof.
     """
 
     def __init__(
@@ -241,20 +270,21 @@ class Staleness:
         self._lease = lease
         self._applier = applier
         self._request_read_index = request_read_index
-        #: (follower) A commit index that the leader of a term has sent, and when it was received, until it is applied here.
+        #: On a follower, a commit index from the leader that is not applied here yet: (index, leader's term, arrival time).
         self._leader_commit: tuple[int, int, float] | None = None
-        #: (follower) A read index and when it was requested, until it is applied here.
+        #: On a follower, a read index from the leader that is not applied here yet: (index, time of the request).
         self._read_index: tuple[int, float] | None = None
         self._next_request_at = 0.0
-        #: When the state was up to date: certainly, and if messages took no time.
+        #: The latest time as of which this node's state is proven to be up to date, or None if there is no proof yet.
         self._proven_at: float | None = None
+        #: The latest time as of which the state is up to date, assuming that the leader's messages arrived without delay.
         self._received_at = -inf
         self._timeout_seconds = timing.election_timeout_seconds
         self._pause_seconds = timing.heartbeat_interval_ticks * timing.tick_seconds
         self._last_seen_at = self._trusted_from = clock.seconds()
 
     def received(self, sender: str, message: AppendEntries) -> None:
-        """(follower) Record the commit index of a message that the Raft core has handled."""
+        """On a follower, record the leader's commit index from an AppendEntries message that the Raft core has processed."""
         node = self._node
         if message.term != node.current_term or sender != node.leader_id:
             return
@@ -270,11 +300,13 @@ class Staleness:
 
     def _confirmed(self, response: ReadIndex, requested_at: float) -> None:
         self._refresh()
-        if self._read_index is None:  # A node that is always a little behind would never reach the latest one.
+        # Keep an earlier read index until it is applied. If each new index replaced it, a node that is always slightly behind
+        # would never reach the stored index.
+        if self._read_index is None:
             self._read_index = response.read_index, requested_at
 
     def _not_confirmed(self, _: object) -> None:
-        """Repeat the request after the next heartbeat."""
+        """Bring the next read index request forward after a failure, so that it is sent when the next heartbeat arrives."""
         self._next_request_at = min(self._next_request_at, self._clock.seconds() + self._pause_seconds / 2)
 
     def tick(self) -> None:
@@ -282,7 +314,7 @@ class Staleness:
         self._refresh()
 
     def age_seconds(self) -> float | None:
-        """Return how long ago this node's state was up to date; None if it never was since the start.
+        """Return how long ago this node's state was up to date, or None if it has not been up to date since startup.
 
         On a follower, the real age may be higher by up to an election timeout.
         """
@@ -293,13 +325,19 @@ class Staleness:
         return max(0.0, self._clock.seconds() - fresh_at)
 
     def _detect_pause(self, now: float) -> None:
-        """After a pause of this process, distrust messages for a while: they may have waited in the socket's buffer."""
+        """Detect that this process was paused, and if so, ignore the commit index in the leader's messages for a while.
+
+        Messages that are read right after a pause may be old, because they have waited in the socket buffer.
+        """
         if now - self._last_seen_at > self._pause_seconds:
             self._trusted_from = now + self._pause_seconds
         self._last_seen_at = now
 
     def _refresh(self) -> None:
-        """Update the times, once an entry of the present term is applied. The commit index of a new leader may be too low."""
+        """Advance `_proven_at` and `_received_at` according to the entries that have been applied.
+
+        Do nothing until an entry of the current term is applied, because a new leader's commit index may be too low before that.
+        """
         applied = self._applier.applied_id
         if applied.term != self._node.current_term:
             return

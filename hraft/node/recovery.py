@@ -1,8 +1,9 @@
-"""Whether a restarted node has applied everything that it had applied before, so that a stale read finds no key missing.
+"""Tracks whether a restarted node has reapplied all that it had applied before, so that stale reads miss no keys.
 
-The commit index is not part of a save (Section 3.8), so after a restart only the snapshot is known to be committed. The leader
-has a newer commit index. The last committed entry is also written to a note next to the log periodically. With it a node applies
-its log again without a quorum. Only a leader can determine whether later entries are committed.
+Raft does not persist the commit index with the log (Section 3.8). So after a restart, only the snapshot is known to be committed,
+until a leader sends a newer commit index. To do better, the node periodically writes the id of its last committed entry to a
+small file next to the log, the "commit note". With that note, a restarted node can reapply its log even without a quorum. Only a
+leader can determine whether the entries after the noted one are committed.
 """
 
 from __future__ import annotations
@@ -16,12 +17,13 @@ from hraft.node.state_machine import Applier
 from hraft.raft.node import RaftNode
 from hraft.raft.types import EntryId, Role
 
-#: Minimum time between two notes of the commit index on disk. Reads after a restart without a quorum use them.
+#: The minimum time between two writes of the commit index to disk. The stored index lets a restarted node reapply its log and
+#: serve stale reads even without a quorum.
 COMMIT_NOTE_SECONDS = 0.2
 
 
 class CatchUp:
-    """Tracks whether a node has caught up since its start, and writes the note for the next start."""
+    """Tracks whether a node has caught up since startup, and periodically stores the commit index for the next restart."""
 
     def __init__(self, environment: Environment, node: RaftNode, applier: Applier, staleness: Staleness) -> None:
         self._environment = environment
@@ -29,8 +31,8 @@ class CatchUp:
         self._node = node
         self._applier = applier
         self._staleness = staleness
-        #: The last entry before the start that may have changed the state machine. Entries that were applied before they were on
-        #: this node's disk, and were lost in a crash, are unknown.
+        #: The index of the last entry that may have changed the state machine before the restart. It does not cover entries that
+        #: were applied before they reached this node's disk and were then lost in a crash.
         self._last_index = node.last_command_index
         self._is_done = False
         self._noted_index = node.commit_index
@@ -40,7 +42,10 @@ class CatchUp:
 
     @property
     def is_done(self) -> bool:
-        """Whether everything that was applied before the start is applied again. A new node first needs contact with a leader."""
+        """Whether the node has reapplied everything that it had applied before the restart.
+
+        For a new node, this becomes true only after contact with a leader.
+        """
         if not self._is_done:
             applied_id, node = self._applier.applied_id, self._node
             # A leader that has applied an entry of its own term has applied everything that was committed before (Section 6.4).
@@ -50,12 +55,12 @@ class CatchUp:
         return self._is_done
 
     def tick(self) -> None:
-        """Write the note if it is due."""
+        """Store the commit index on disk, unless it was stored very recently or a write is still in progress."""
         if self._clock.seconds() >= self._not_before and not self._is_writing:
             self.note()
 
     def note(self) -> None:
-        """Write the last entry that is both committed and persisted on this node."""
+        """Store on disk the id of the last entry that is both committed and persisted on this node, if it has advanced."""
         entry_id = self._node.last_committed_on_disk
         if self._is_stopped or entry_id.index <= self._noted_index:
             return
@@ -75,5 +80,5 @@ class CatchUp:
             self._environment.halt(f"storing the last committed index failed: {in_words(failure.value)}")
 
     def stop(self) -> None:
-        """Write nothing more."""
+        """Stop storing the commit index."""
         self._is_stopped = True

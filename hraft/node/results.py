@@ -1,7 +1,8 @@
-"""How the result of a forwarded command reaches the follower whose client waits for it.
+"""Delivers the result of a forwarded command to the follower whose client is waiting for it.
 
-Usually the leader sends it as JSON. If JSON would change the result, or if it is too large for the connection at the moment, the
-leader sends only the index of the entry. The follower applies the same entry, so it takes the result from its own state machine.
+Usually the leader sends the result as JSON. The leader sends only the index of the entry if JSON would change the result, or if
+the result is too large for the connection at the moment. The follower applies the same entry, so it can then take the result from
+its own state machine.
 """
 
 from __future__ import annotations
@@ -19,14 +20,15 @@ from hraft.node.proposals import Applied
 from hraft.peers.interface import ForwardedResult
 from hraft.raft.types import Entry
 
-#: Results that a follower keeps until the leader responds. This is twice the number of requests that it can have sent.
+#: The most results that a follower keeps while it waits for the leader's responses to forwarded commands. This is twice the
+#: number of requests that it can have in flight.
 KEPT_RESULTS_COUNT = 8192
-#: Results that are not sent are only checked for the warning, until they have had this size together.
+#: `ResultCodec.check` encodes results only to warn if the encoding changes them. It stops after this many bytes in total.
 CHECKED_BYTES = 256 * 1024
 
 
 class ResultCodec:
-    """Encodes results for other nodes, and warns about the first one that the encoding changes."""
+    """Encodes state machine results for other nodes, and warns once if a result does not survive encoding and decoding."""
 
     def __init__(self, encode: Callable[[Any], bytes], decode: Callable[[bytes], Any], events: EventLog) -> None:
         self._encode = encode
@@ -36,7 +38,11 @@ class ResultCodec:
         self._checked_bytes = 0
 
     def response(self, applied: Applied, can_compute: bool | None) -> ForwardedResult:
-        """(leader) Return the response to a forwarded command. Raises OutcomeUnknown if the follower cannot get the result."""
+        """On the leader, build the response to a command that a follower has forwarded.
+
+        `can_compute` is whether the follower can take the result from its own state machine. If so, a result that the encoding
+        would change is left out. If not, and the result cannot be encoded at all, raise OutcomeUnknown.
+        """
         data, is_exact = self._encoded(applied)
         if can_compute and not is_exact:
             return ForwardedResult(applied.index, b"")
@@ -45,7 +51,7 @@ class ResultCodec:
         return ForwardedResult(applied.index, data)
 
     def decode(self, response: ForwardedResult) -> Any:
-        """(follower) Return the result in a response. Raises OutcomeUnknown."""
+        """On a follower, decode the result in the leader's response. Raises OutcomeUnknown if it cannot be decoded."""
         try:
             return self._decode(response.result)
         except (BadMessage, ValueError) as error:
@@ -54,18 +60,22 @@ class ResultCodec:
             ) from error
 
     def check(self, applied: Applied) -> Applied:
-        """Warn also about a result that is not sent, so that a developer sees the warning with a single node."""
+        """Warn if the encoding would change this result, even if it is not sent to another node. Return `applied` unchanged.
+
+        This lets a developer see the warning when testing with a single node.
+        """
         if not self._has_warned and self._checked_bytes < CHECKED_BYTES:
             self._checked_bytes += len(self._encoded(applied)[0] or b"")
         return applied
 
     def _encoded(self, applied: Applied) -> tuple[bytes | None, bool]:
-        """Return the encoded result, None if there is no encoding, and whether decoding gives the same result."""
+        """Return (the encoded result or None if encoding fails, whether decoding restores the result exactly)."""
         data = None
         try:
             data = self._encode(applied.result)
             is_exact = _is_same(applied.result, self._decode(data))
-        except Exception:  # A result can be any object, and the functions can be those of an application.
+        # Any error is possible: a result can be any object, and the application may supply its own codec functions.
+        except Exception:
             is_exact = False
         if not is_exact and not self._has_warned:
             self._has_warned = True
@@ -86,42 +96,51 @@ def _is_same(result: Any, decoded: Any) -> bool:
 
 
 def _kept(result: Any) -> Any:
-    """Return a result as it is now. A state machine may return its own collections, which the next entry changes."""
-    if isinstance(result, msgspec.Struct) and result.__struct_config__.frozen:  # Such as all results of the store.
+    """Return a deep copy of a result, or the result itself if it is immutable or cannot be copied.
+
+    A state machine may return its own mutable collections, which the next entry would change.
+    """
+    # All results of the key-value store are frozen structs.
+    if isinstance(result, msgspec.Struct) and result.__struct_config__.frozen:
         return result
     try:
         return deepcopy(result)
-    except Exception:  # A result can be any object.
+    except Exception:  # A result can be any object, including one that cannot be copied.
         return result
 
 
 class OwnResults:
-    """(follower) The results that this node has computed for the commands that it has forwarded.
+    """Keeps the results that a follower's own state machine has computed for the commands that the follower forwarded.
 
-    It may apply an entry before the leader has sent its index. So it keeps the result of each entry with an equal command.
+    They are needed when the leader responds with only the index of the entry. The follower may apply the entry before that
+    response arrives, when it cannot yet tell which entry is its own. So it keeps the result of every entry whose command equals a
+    forwarded command.
     """
 
     def __init__(self) -> None:
-        #: The forwarded commands, each with the number of requests that contain it.
+        #: For each forwarded command, the number of pending requests that contain it.
         self.commands: dict[bytes, int] = {}
-        #: For each request, the oldest first: its command, and an index that is before its entry.
+        #: The pending requests by number, oldest first. Each value is (command, a log index that precedes the command's entry).
         self._requests: OrderedDict[int, tuple[bytes, int]] = OrderedDict()
         self._last_number = 0
-        #: By index, in the order of the log.
+        #: The kept results by log index, in ascending order.
         self._results: OrderedDict[int, Any] = OrderedDict()
 
     def __len__(self) -> int:
         return len(self._results)
 
     def expect(self, command: bytes, after_index: int) -> int:
-        """Keep the results of a command from now on. Return the number for `forget`. `after_index` must never decrease."""
+        """Start keeping the results of entries with this command. Return a request number to pass to `forget`.
+
+        `after_index` is a log index that precedes the command's entry. It must never decrease from one call to the next.
+        """
         self._last_number += 1
         self._requests[self._last_number] = command, after_index
         self.commands[command] = self.commands.get(command, 0) + 1
         return self._last_number
 
     def applied(self, entry: Entry, result: Any) -> None:
-        """Keep the result of an entry if its command is expected."""
+        """Keep the result of an applied entry if a pending forwarded request has the same command."""
         if entry.command in self.commands:
             self._results[entry.index] = _kept(result)
             if len(self._results) > KEPT_RESULTS_COUNT:
@@ -134,7 +153,7 @@ class OwnResults:
         return self._results.pop(index)
 
     def forget(self, number: int) -> None:
-        """End a request, and drop the results that are older than all remaining ones."""
+        """Remove the request that `expect` has numbered, and drop the results that are too old for any remaining request."""
         command, _ = self._requests.pop(number)
         self.commands[command] -= 1
         if not self.commands[command]:

@@ -1,7 +1,7 @@
-"""Repeats requests that were certainly not executed, so that clients notice the loss of the leader as a pause, not as an error.
+"""Retries requests that were certainly not executed, so that clients see the loss of a leader as a delay, not an error.
 
-If a leader is lost before it responds, the log of the next leader shows whether it had replicated the command. A command that may
-have been executed is never repeated.
+If a leader is lost before it responds, the log of the next leader shows whether the command was replicated. A command that may
+have been executed is never retried.
 """
 
 from __future__ import annotations
@@ -30,20 +30,20 @@ from hraft.node.environment import Conditions, Environment
 from hraft.node.state_machine import Applier
 from hraft.raft.node import RaftNode
 
-#: From this feature level on, every leader refuses commands that were forwarded to it in an earlier term.
+#: From this feature level on, every leader rejects a forwarded command that was addressed to it in an earlier term.
 _TERM_CHECK_LEVEL = 1
-#: Requests that wait for a leader. Further ones fail at once. HTTP clients cannot reach this limit.
+#: The most requests that may wait for a leader; further requests fail at once. HTTP clients alone cannot reach this limit.
 WAITING_REQUESTS_COUNT = 4096
 
 _NOT_EXECUTED: Final = (NotLeader, ProposalDropped, ReadFailed, PeerUnreachable)
-#: Errors that another attempt on this node would not change.
+#: Errors that are not retried, because another attempt on this node would fail in the same way.
 _FINAL: Final = (DiskFull, QuotaExceeded, NodeRemoved)
 
 _T = TypeVar("_T")
 
 
 class Contact:
-    """Which other nodes can be reached now."""
+    """Reports whether this node can currently reach the leader, or enough voters to elect one."""
 
     def __init__(self, environment: Environment, node: RaftNode) -> None:
         self._node_id = environment.node_id
@@ -59,16 +59,19 @@ class Contact:
         return None if leader_id is None or not self._is_reachable(leader_id) else (self._node.current_term, leader_id)
 
     def may_find_leader(self) -> bool:
-        """Return whether there is a leader, or a majority that could elect one. If not, clients should use another node."""
+        """Return whether this node can reach a leader, or a majority of the voters that could elect one.
+
+        If it can reach neither, waiting is pointless, and clients should use another node.
+        """
         voters = self._node.configuration.voters
         return self.leader() is not None or 2 * sum(map(self._is_reachable, voters)) > len(voters)
 
 
 class Retries:
-    """Repeats requests of this node's clients as soon as a leader can be reached.
+    """Retries the failed requests of this node's clients as soon as a new leader can be reached.
 
-    A leader may also refuse a request for a moment, for example during a leadership transfer. So a request is repeated after each
-    election timeout, too.
+    A request is also retried after each election timeout, even if the leader has not changed. This covers a leader that rejects
+    requests only briefly, for example during a leadership transfer.
     """
 
     def __init__(self, environment: Environment, conditions: Conditions, contact: Contact, answers: Answers) -> None:
@@ -78,18 +81,22 @@ class Retries:
         self._contact = contact
         self._round_seconds = environment.timing.election_timeout_seconds
         self._timeouts = cast(IReactorTime, answers)
-        #: All requests share one condition, because conditions are checked in every turn.
+        #: The requests that wait for a leader. They share a single entry in `Conditions`, because every entry there is checked
+        #: after each batch of events.
         self._waiting: list[Deferred[None]] = []
 
     def again(
         self, failure: Failure, deadline: float, late: type[HraftError], attempt: Callable[..., Deferred[_T]], *arguments: Any
     ) -> Deferred[_T]:
-        """Repeat a failed request until the deadline, or pass on its error if a repetition is not safe or would not help.
+        """Retry a failed request by calling `attempt(*arguments)` until it succeeds or `deadline` passes.
 
-        An attempt that is still in progress at the deadline fails with `late`.
+        This method is an errback. It passes `failure` on unchanged if a retry is unsafe or would not help. An attempt that is
+        still in progress at the deadline fails with the exception class `late`.
         """
         if not failure.check(*_NOT_EXECUTED) or failure.check(*_FINAL) or len(self._waiting) >= WAITING_REQUESTS_COUNT:
-            return fail(failure)  # Raising it would put this frame, and the command, into a reference cycle.
+            # Return the failure instead of raising it. Raising would create a reference cycle through this frame, which would
+            # keep the command in memory.
+            return fail(failure)
         assert isinstance(failure.value, HraftError)
         return Deferred.fromCoroutine(self._repeat(failure.value, deadline, late, lambda: attempt(*arguments)))
 
@@ -111,7 +118,7 @@ class Retries:
             await self._next_leader(deadline)
 
     def _next_leader(self, deadline: float) -> Deferred[None]:
-        """Fire when another leader can be reached, but after an election timeout or at the deadline at the latest."""
+        """Return a Deferred that fires when a new leader can be reached, or after an election timeout, or at `deadline`."""
         waiting: Deferred[None] = Deferred()
         self._waiting.append(waiting)
         if len(self._waiting) == 1:
@@ -125,12 +132,12 @@ class Retries:
 
 
 def _go_on(request: Deferred[None]) -> None:
-    if not request.called:  # Its client may have cancelled it.
+    if not request.called:  # The client may have cancelled the request.
         request.callback(None)
 
 
 def limited(attempt: Deferred[_T], seconds: float, clock: IReactorTime, late: type[HraftError]) -> Deferred[_T]:
-    """Let an attempt fail with `late` if it takes longer. The request may still be executed then."""
+    """Make `attempt` fail with the exception class `late` after `seconds`. A request that times out may still be executed."""
 
     def timed_out(_: object, seconds: float) -> NoReturn:
         raise late(f"no result within {seconds:.3g} s")
@@ -140,8 +147,9 @@ def limited(attempt: Deferred[_T], seconds: float, clock: IReactorTime, late: ty
 
 class _LostCommand(msgspec.Struct, frozen=True):
     command: bytes
-    #: The term of the leader that was asked to propose it. Its entry can only come after `after_index`.
+    #: The term of the leader that was asked to propose the command.
     term: int
+    #: If the command is in the log, its index is greater than this.
     after_index: int
     deadline: float
     error: OutcomeUnknown
@@ -155,10 +163,10 @@ def _fail(failed: tuple[Deferred[NoReturn], HraftError]) -> None:
 
 
 class LostCommands:
-    """Commands whose leader was lost before it responded.
+    """Determines the outcome of commands whose leader was lost before it responded.
 
-    Once an entry of a later term is applied, no further entry of that leader's term can be committed (Section 3.6). If the
-    command is not in the log by then, it was not executed and never will be.
+    Once an entry of a later term is applied, no further entry of the lost leader's term can be committed (Section 3.6). If the
+    command is not in the log by then, it was not executed and never will be, so it is safe to retry.
     """
 
     def __init__(
@@ -183,17 +191,19 @@ class LostCommands:
     def find(
         self, failure: Failure, command: bytes, term: int, after_index: int, deadline: float, was_leader: bool
     ) -> Deferred[NoReturn]:
-        """Wait until the log shows what became of a command with an unknown outcome, at most until the deadline.
+        """Handle an OutcomeUnknown failure by waiting, at most until `deadline`, for the log to show the command's outcome.
 
-        A node that has led itself waits for two election timeouts only. It may have stepped down because it is cut off, and then
-        its client should use another node.
+        The returned Deferred always fails. It fails with ProposalDropped if the command was certainly not executed. Otherwise it
+        fails with the original error, even if the command is in the log, because that entry could be an identical command of
+        another client.
 
-        Fails with ProposalDropped if it was not executed, and otherwise as before: the log cannot show whether it contains this
-        command or an equal one of another client.
+        `was_leader` means that this node proposed the command itself. It then waits for at most two election timeouts: it may
+        have stepped down because of a network partition, and in that case its client should use another node.
         """
         if (
             not failure.check(OutcomeUnknown)
-            # A leader of an earlier release might execute the command later, when it leads again.
+            # The log proves nothing about a command that was forwarded to a leader of an earlier release. That node does not
+            # check the term, so it might still execute the command when it is elected again.
             or not (was_leader or self._node.configuration.feature_level >= _TERM_CHECK_LEVEL)
             or self._clock.seconds() >= deadline
             or self._conditions.is_stopped()
@@ -215,7 +225,7 @@ class LostCommands:
             self._conditions.until(lambda: applier.applied_id.term > first_term, self._round_seconds).addCallback(self._look)
 
     def _look(self, _: bool) -> None:
-        """Answer all commands whose outcome can be known now, and those that should not wait any longer."""
+        """Fail the commands whose outcome the log now shows, and those that should not wait any longer."""
         applied_id, now = self._applier.applied_id, self._clock.seconds()
         is_over = self._conditions.is_stopped() or not self._contact.may_find_leader()
         lost, self._lost = [each for each in self._lost if not each.result.called], []
@@ -234,7 +244,7 @@ class LostCommands:
         self._wait()
 
     def _commands_after(self, index: int) -> set[bytes] | None:
-        """Return the applied commands after an entry, or None if the log does not contain all of them any more."""
+        """Return the applied commands after `index`, or None if some of them have been compacted out of the log."""
         log = self._node.state.log
         if index < log.base.index:
             return None

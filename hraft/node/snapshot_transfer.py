@@ -15,26 +15,29 @@ from hraft.raft.node import RaftNode
 from hraft.raft.types import Envelope, InstallSnapshot, Role, Snapshot
 from hraft.storage.snapshots import ReceivedSnapshot, SnapshotFile
 
-#: A chunk that has arrived or was lost is sent again after this time without a response. The transfer is given up after the
-#: second time without progress.
+#: A snapshot chunk is sent again if the follower has not responded for this long. The time only counts once the chunk is no
+#: longer in transit, that is, once it has arrived or was lost.
 SNAPSHOT_RESEND_SECONDS = 0.5
+#: A transfer is aborted after this long without progress.
 SNAPSHOT_TRANSFER_TIMEOUT_SECONDS = 30.0
 
 
 class _Sending:
-    """One transfer to one follower."""
+    """The leader's state for the transfer of a snapshot to one follower."""
 
     def __init__(self, peer: str, term: int, now: float) -> None:
         self.peer = peer
         self.term = term
         self.reader: SnapshotFile | None = None
-        #: The last chunk, in case it must be repeated.
+        #: The chunk that was sent last, in case it must be sent again.
         self.chunk: SnapshotChunk | None = None
         self.is_reading = True
         self.is_over = False
-        #: Why it failed. This is reported to the Raft core after a delay, so that a broken file is not read in a tight loop.
+        #: Why the transfer failed, or an empty string. The failure is reported to the Raft core only after a delay, because the
+        #: core then starts a new transfer, and a broken file would be read in a tight loop.
         self.failed_reason = ""
-        #: The pause before the next attempt counts from `waits_from`.
+        #: `waits_from` is the start of the delay before a chunk is resent or a failure is reported. `progressed_at` is when the
+        #: follower last acknowledged new data.
         self.waits_from = self.progressed_at = now
 
     @property
@@ -44,14 +47,14 @@ class _Sending:
 
 
 class SnapshotSender:
-    """(leader) The transfers to followers, one chunk at a time to each.
+    """Sends snapshots from the leader to its followers, with one chunk in flight per follower.
 
         open --> send chunk --response--> read next --> ... --> whole file sent --> wait until the follower has installed it
-                  ^--no longer on its way, and no response within SNAPSHOT_RESEND_SECONDS--'
+                  ^--no longer in transit, and no response within SNAPSHOT_RESEND_SECONDS--'
 
-    A transfer fails after SNAPSHOT_TRANSFER_TIMEOUT_SECONDS without progress, a refusal, or if the file cannot be read. After the
-    last chunk, an empty chunk is repeated, since the follower's response may get lost. The file stays open, so that compaction
-    need not wait for slow followers (S11).
+    A transfer fails if it makes no progress for SNAPSHOT_TRANSFER_TIMEOUT_SECONDS, if the follower rejects it, or if the file
+    cannot be read. After the last chunk, the leader keeps sending an empty chunk, because the follower's confirmation may get
+    lost. The snapshot file stays open during the transfer, so log compaction can replace it without waiting for slow followers.
     """
 
     def __init__(self, environment: Environment, node: RaftNode, wake: Callable[[], None], events: EventLog) -> None:
@@ -70,7 +73,10 @@ class SnapshotSender:
         return len(self._sendings)
 
     def start(self, peer: str, term: int) -> None:
-        """Send the newest snapshot to `peer`, unless that is in progress: the Raft core repeats its request."""
+        """Start sending the newest snapshot to `peer`.
+
+        Do nothing if a transfer to `peer` is already running in this term, because the Raft core repeats its request.
+        """
         old = self._sendings.get(peer)
         if old is not None and old.term == term:
             return
@@ -82,7 +88,7 @@ class SnapshotSender:
         opening.addCallbacks(self._opened, self._unreadable, callbackArgs=(sending,), errbackArgs=(sending,))
 
     def receive(self, peer: str, response: SnapshotChunkResponse) -> None:
-        """Send the next chunk. Delayed and repeated responses are ignored (S8)."""
+        """Handle a follower's response to a chunk by sending the chunk that it asks for. Ignore late and duplicate responses."""
         sending = self._sendings.get(peer)
         if sending is None or sending.chunk is None or sending.is_reading or sending.failed_reason:
             return
@@ -99,7 +105,7 @@ class SnapshotSender:
         self._read(sending, response.next_offset)
 
     def tick(self) -> None:
-        """Repeat unanswered chunks, and end transfers that make no progress."""
+        """Resend unacknowledged chunks, and end transfers that have finished or make no progress."""
         for sending in list(self._sendings.values()):
             self._look_at(sending)
             if sending.reader is not None and not (sending.is_over or sending.failed_reason):
@@ -183,7 +189,7 @@ class SnapshotSender:
 
 
 class _Receiving:
-    """One transfer from one leader."""
+    """A follower's state for the snapshot that it is receiving from a leader."""
 
     def __init__(self, sender: str, chunk: SnapshotChunk, now: float) -> None:
         self.sender = sender
@@ -192,24 +198,28 @@ class _Receiving:
         self.total_bytes = chunk.total_bytes
         self.writer: ReceivedSnapshot | None = None
         self.next_offset = 0
-        #: Whether the writer is in use by another thread.
+        #: Whether a background thread is currently creating or writing the file.
         self.is_busy = True
         self.is_over = False
         self.heard_at = now
 
     def is_of(self, sender: str, chunk: SnapshotChunk) -> bool:
-        """Return whether a chunk belongs to this transfer. A leader that was elected again continues with the same file."""
+        """Return whether a chunk belongs to this transfer.
+
+        The chunk may have a later term, because a leader that is re-elected continues sending the same file.
+        """
         is_same_file = (self.sender, self.snapshot.id, self.total_bytes) == (sender, chunk.snapshot.id, chunk.total_bytes)
         return is_same_file and chunk.term >= self.term
 
 
 class SnapshotReceiver:
-    """(follower) The transfer from the leader, if there is one.
+    """Receives a snapshot from the leader on a follower. At most one transfer is in progress.
 
         chunk at 0 --> create a file --> append chunks --> complete --> pass an InstallSnapshot to the Raft core
 
-    A chunk of another leader or of another snapshot starts a new transfer. Any other chunk that is out of order is answered with
-    the offset that is needed (S8, S9).
+    A chunk from another leader or of another snapshot starts a new transfer. Any other out-of-order chunk is answered with the
+    offset that the follower needs next. So a transfer recovers from duplicate or reordered chunks, and from a crash of either
+    side.
     """
 
     def __init__(
@@ -236,12 +246,14 @@ class SnapshotReceiver:
         if chunk.term < node.current_term or not _is_plausible(chunk):
             return
         if chunk.term == node.current_term and node.leader_id not in (None, sender):
-            return  # Another leads this term.
+            return  # The sender is not the leader of this term.
         if chunk.snapshot.index <= node.commit_index:
             self._has_all(sender, chunk)
             return
         if self._node.is_installing_snapshot:
-            return  # A save installs the file that was completed last, so there must not be another (S13). The leader repeats it.
+            # Ignore the chunk while the previous snapshot is being installed; the leader will resend it. The installation uses
+            # the most recently completed file, so no other file may be completed in the meantime.
+            return
         receiving = self._receiving
         if receiving is None or not receiving.is_of(sender, chunk):
             if receiving is not None and (chunk.term < receiving.term or receiving.is_busy):
@@ -260,7 +272,7 @@ class SnapshotReceiver:
         self._append(receiving, chunk.data)
 
     def tick(self) -> None:
-        """End a transfer that the leader no longer continues."""
+        """Abort the transfer if the leader has sent no chunk for SNAPSHOT_TRANSFER_TIMEOUT_SECONDS."""
         receiving = self._receiving
         if receiving is None or receiving.is_busy:
             return
@@ -307,7 +319,7 @@ class SnapshotReceiver:
             raise LogCorrupted(f"the file contains {snapshot}, not {receiving.snapshot}")
         self._answer(receiving.sender, receiving.term, receiving.snapshot, next_offset)
         if snapshot is not None:
-            self._complete(receiving)  # Last, because a failing disk may stop this node.
+            self._complete(receiving)  # This call comes last, because it writes to disk, and a disk failure may halt this node.
 
     def _complete(self, receiving: _Receiving) -> None:
         self._receiving = None
@@ -317,7 +329,10 @@ class SnapshotReceiver:
         self._receive_messages((Envelope(receiving.sender, self._node_id, message),))
 
     def _has_all(self, sender: str, chunk: SnapshotChunk) -> None:
-        """Skip a snapshot whose entries are committed here. The Raft core reports to the leader what is persisted (S8)."""
+        """Skip the transfer of a snapshot whose entries are already committed on this node.
+
+        The response acknowledges the whole file. The Raft core then reports to the leader which entries this node has persisted.
+        """
         self._answer(sender, chunk.term, chunk.snapshot, chunk.total_bytes)
         self._receive_messages((Envelope(sender, self._node_id, InstallSnapshot(chunk.term, chunk.snapshot)),))
 
@@ -350,7 +365,10 @@ def _write(writer: ReceivedSnapshot, data: bytes, is_last: bool) -> Snapshot | N
 
 
 def _is_plausible(chunk: SnapshotChunk) -> bool:
-    """Return whether a chunk is valid. An empty one at the end of the file asks whether the file is complete."""
+    """Return whether a chunk's index, offset and size are valid.
+
+    An empty chunk is valid only at the end of the file, where the leader uses it to ask whether the file is complete.
+    """
     size_bytes = len(chunk.data)
     return (
         chunk.snapshot.index > 0

@@ -1,7 +1,7 @@
-"""The state machine: applying committed entries, taking snapshots, and restoring received ones.
+"""Drives the state machine: applies committed entries, takes snapshots, and restores snapshots from the leader.
 
-Entries are applied in order, for a few milliseconds per turn of the reactor, so that a long log does not delay heartbeats. A
-received snapshot is loaded in another thread; entries that are committed meanwhile wait.
+Entries are applied in order, for a few milliseconds per event loop iteration, so that a long backlog does not delay heartbeats. A
+received snapshot is loaded in another thread. Entries that are committed in the meantime wait until it is loaded.
 """
 
 from __future__ import annotations
@@ -25,12 +25,14 @@ from hraft.raft.node import RaftNode
 from hraft.raft.types import Configuration, Entry, EntryId, EntryKind, Snapshot
 from hraft.turn_share import APPLY_TURN_SECONDS
 
-#: A node with more committed entries than this left to apply after a reactor turn does not campaign.
+#: A node does not campaign for leadership while more than this many committed entries remain unapplied after an event loop
+#: iteration.
 BACKLOG_ENTRIES_COUNT = 10
-#: The limit for one reactor turn, beside APPLY_TURN_SECONDS.
+#: The most entries that are applied in one event loop iteration. APPLY_TURN_SECONDS also limits the time.
 APPLY_TURN_ENTRIES_COUNT = 2_000
 SNAPSHOT_RETRY_SECONDS = 10.0
-#: Entries that are kept in addition while a follower needs them: one that receives a snapshot also needs what was written since.
+#: The most entries that log compaction keeps, beyond its usual limit, because a follower still needs them. For example, a
+#: follower that is receiving a snapshot also needs all entries that were written since that snapshot.
 NEEDED_ENTRIES_COUNT = 400_000
 
 
@@ -45,7 +47,7 @@ class Applier:
         applied: Callable[[], None],
         events: EventLog,
     ) -> None:
-        """Call `applied` after each turn in which entries were applied or a snapshot was restored."""
+        """`applied()` is called after each batch of entries has been applied, and after a snapshot has been restored."""
         self._environment = environment
         self._clock = environment.clock
         self._policy = environment.snapshot_policy
@@ -54,22 +56,25 @@ class Applier:
         self._events = events
         self.state_machine = state_machine
         self.own_results = OwnResults()
-        #: The last applied entry, and the configuration as of it.
+        #: The term and index of the last applied entry.
         self.applied_id = EntryId(0, 0)
+        #: The cluster configuration as of the last applied entry.
         self.configuration = Configuration()
-        #: What was applied since the last snapshot, whether that was taken here or received, and whether the next one is due.
+        #: The number and total size of the entries applied since the last snapshot, whether taken here or received.
         self.entries_since_snapshot_count = 0
         self.bytes_since_snapshot = 0
+        #: Whether enough has been applied since the last snapshot to take a new one.
         self.is_snapshot_due = False
         self._snapshot_state_bytes = 0
-        #: Call `_at_mark` after this entry is applied, see `mark`.
+        #: `_at_mark` is called right after the entry with this index is applied; 0 means never. See `mark`.
         self._marked_index = 0
         self._at_mark: Callable[[], None] = _do_nothing
         #: Committed entries that are not yet applied.
         self.queue: deque[Entry] = deque()
         self._next_batch: IDelayedCall | None = None
-        #: The received snapshot that replaces the state machine before the queue is applied, and whether its file is installed.
+        #: A snapshot from the leader that must replace the state machine before `queue` is applied, or None.
         self._restore: Snapshot | None = None
+        #: Whether the file of that snapshot is installed on disk, so that it can be loaded.
         self._is_restore_installed = False
         self.is_loading = False
         self._is_stopped = False
@@ -80,23 +85,26 @@ class Applier:
 
     @property
     def is_behind(self) -> bool:
-        """Whether this node could not serve clients soon: it must load a snapshot, or apply a backlog of entries."""
+        """Whether this node could not serve clients soon, because it must first load a snapshot or apply a backlog of entries."""
         return self._restore is not None or len(self.queue) > BACKLOG_ENTRIES_COUNT
 
     def mark(self, index: int, reached: Callable[[], None]) -> None:
-        """Call `reached` after that entry is applied and before the next one. Replaces an earlier mark; 0 removes it."""
+        """Arrange for `reached()` to be called right after the entry at `index` is applied, before the next entry.
+
+        Only one such callback exists at a time: each call replaces the previous one, and an `index` of 0 removes it.
+        """
         self._marked_index, self._at_mark = index, reached
 
     # --- entries ---------------------------------------------------------------------------------
 
     def committed(self, entries: tuple[Entry, ...]) -> None:
-        """Apply these entries, each exactly once and in order (L19)."""
+        """Queue newly committed entries and start applying them. Each entry is applied exactly once, in log order."""
         self.queue.extend(entries)
         if self._next_batch is None:
             self._apply_batch()
 
     def _apply_batch(self) -> None:
-        """Apply entries for a few milliseconds."""
+        """Apply queued entries for a few milliseconds, and schedule the rest for the next event loop iteration."""
         self._next_batch = None
         queue = self.queue
         if self._restore is not None or self._is_stopped or not queue:
@@ -124,7 +132,8 @@ class Applier:
             try:
                 result = self.state_machine.apply(entry.index, entry.command)
             except FormatUnknown:
-                # All nodes of hraft 0.1 skipped what they did not support, such as a wrong command of a program.
+                # At feature level 0, skip an unsupported command, such as an invalid one from an application. hraft 0.1 skips
+                # such commands, and all nodes must reach the same state. At higher levels, the error halts the node.
                 if self.configuration.feature_level:
                     raise
             if self.own_results.commands:
@@ -147,8 +156,12 @@ class Applier:
             self._at_mark()
 
     def _has_log_outgrown_state(self) -> bool:
-        """Return whether a snapshot is worth its cost. At a fixed interval, filling a store would take quadratic time."""
-        # The present size counts, too, so that deleting keys soon makes room on the disk.
+        """Return whether the log has grown enough, relative to the size of the state, to justify the cost of a snapshot.
+
+        If snapshots were taken at a fixed log size, filling a store would take quadratic time.
+        """
+        # Use the state's size at the last snapshot, or its current size if that is smaller. After keys are deleted, a snapshot
+        # then comes sooner and frees disk space.
         state_bytes = min(self._snapshot_state_bytes, self._state_bytes())
         return self.bytes_since_snapshot >= min(state_bytes, self._environment.precautions.longest_log_bytes)
 
@@ -165,26 +178,33 @@ class Applier:
     # --- snapshots -------------------------------------------------------------------------------
 
     def restore_now(self, snapshot: Snapshot) -> None:
-        """Restore the state machine at the start, before anything is served (R8). Blocks. Raises LogCorrupted."""
+        """Load the state machine from a snapshot at startup, before any request is served. Blocks. Raises LogCorrupted."""
         self.state_machine = self._read(snapshot)
         self._continue_after(snapshot)
 
     def expect_restore(self, snapshot: Snapshot) -> None:
-        """Stop applying, because this snapshot replaces the state and all queued entries. Its file is not yet installed."""
+        """Stop applying entries, because a snapshot from the leader will replace the state and all queued entries.
+
+        The snapshot's file is not installed on disk yet. Call `restore` once it is.
+        """
         self._restore, self._is_restore_installed = snapshot, False
         self.queue.clear()
         self._proposals.fail_until(snapshot.index, "a snapshot from another leader replaced the log")
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Load the expected snapshot, whose file is installed now. Only one is loaded at a time (S13)."""
+        """Start loading the snapshot that was passed to `expect_restore`, now that its file is installed on disk.
+
+        Only one snapshot is loaded at a time. If an older snapshot is still loading, this one is loaded afterwards.
+        """
         if snapshot is self._restore:
             self._is_restore_installed = True
             self._load_next()
 
     def _load_next(self) -> None:
-        """Load the expected snapshot, unless it is not yet installed, or another one is still being loaded.
+        """Start loading the pending snapshot, unless its file is not installed yet or another snapshot is still loading.
 
-        A newer snapshot may replace the expected one meanwhile. Its file has no name on the disk until its save is done.
+        While one snapshot is loading, a newer one may arrive and become the pending snapshot. The newer file cannot be opened by
+        name until the disk write that installs it has finished.
         """
         snapshot = self._restore
         if snapshot is None or self.is_loading or not self._is_restore_installed:
@@ -229,13 +249,13 @@ class Applier:
             self._at_mark()
 
     def snapshot_taken(self) -> None:
-        """Count from here until the next snapshot."""
+        """Reset the counters that determine when the next snapshot is due."""
         self.entries_since_snapshot_count = self.bytes_since_snapshot = 0
         self.is_snapshot_due = False
         self._snapshot_state_bytes = self._state_bytes()
 
     def stop(self) -> None:
-        """Apply no more entries."""
+        """Stop applying entries."""
         self._is_stopped = True
         if self._next_batch is not None:
             self._next_batch.cancel()
@@ -247,10 +267,11 @@ def _do_nothing() -> None:
 
 
 class Compaction:
-    """Takes snapshots, so that the log does not grow without limit (Section 5.1). One at a time.
+    """Takes snapshots, one at a time, so that the log does not grow without limit (Section 5.1).
 
-    The state machine makes a shallow copy at once, which another thread writes to disk. Log entries are dropped only when the
-    snapshot is on disk (S2). Some are kept for followers that are slightly behind, or that receive an older snapshot.
+    The state machine makes a shallow copy of its state at once, and another thread writes that copy to disk. Log entries are
+    dropped only after the snapshot is durable. Some entries are kept for followers that are slightly behind, or that are
+    receiving an older snapshot.
     """
 
     def __init__(self, environment: Environment, node: RaftNode, applier: Applier, events: EventLog) -> None:
@@ -284,7 +305,7 @@ class Compaction:
         writing.addCallback(self._finished)
 
     def _written(self, _: object, snapshot: Snapshot) -> object:
-        """Drop log entries, unless a newer snapshot was received meanwhile (S15)."""
+        """Compact the log now that the snapshot is on disk, unless the leader has sent a newer snapshot meanwhile."""
         self.seconds.observe(self._clock.seconds() - self._began_at)
         node, policy = self._node, self._environment.snapshot_policy
         if self._is_stopped or snapshot.index <= node.status().snapshot_index:
@@ -294,7 +315,8 @@ class Compaction:
         needed_index = node.first_index_needed(snapshot.index, NEEDED_ENTRIES_COUNT, needed_bytes)
         node.compacted(snapshot, min(first_index, needed_index))
         self._events.snapshot_taken(snapshot)
-        # The core keeps more entries if they are not yet persisted.
+        # Compact the files up to the Raft core's actual first index. It may be lower than requested above, because the core keeps
+        # entries that are not persisted yet.
         return self._environment.run_in_writer(self._environment.storage.compact, node.status().first_index)
 
     def _failed(self, failure: Failure) -> None:
@@ -316,9 +338,10 @@ class Compaction:
 
 
 class Backup(msgspec.Struct, frozen=True):
-    """A backup in progress: the bytes of a snapshot file with the state after entry `snapshot.index`.
+    """A backup in progress. It yields the bytes of a snapshot file that holds the state after the entry `snapshot.index`.
 
-    The state was copied shallowly, so the node can continue. The file is encoded part by part in another thread.
+    The backup works on a shallow copy of the state, so the node can keep applying entries. The file is encoded part by part in
+    another thread.
     """
 
     snapshot: Snapshot

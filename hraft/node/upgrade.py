@@ -1,4 +1,4 @@
-"""The upgrade of a cluster, node by node: the members agree on the feature level that all of them support."""
+"""Supports rolling upgrades: the cluster uses the highest feature level (command format) that all members support."""
 
 from __future__ import annotations
 
@@ -12,12 +12,13 @@ from hraft.raft.types import Role
 
 
 class Upgrade:
-    """(leader) Raises the cluster's feature level once all members support a higher one.
+    """On the leader, raises the cluster's feature level (the version of its command format) once all members support it.
 
-    The level is part of the configuration. Releases that do not support it cannot read the entry that raises it, nor any later
-    one, whether it comes from the leader, from a snapshot or from their own disk. So a node that is older, was down during the
-    upgrade or is downgraded afterwards never skips a command. A new level is used once it is committed: no older node can lead
-    then.
+    The level is part of the cluster configuration. A release that does not support a level cannot read the entry that raises it,
+    nor any later entry, whether from the leader, from a snapshot or from its own disk. So a node never silently skips a command,
+    even if it runs an older release, was down during the upgrade, or is downgraded afterwards.
+
+    A new level is used as soon as its entry is committed, because no node of an older release can become the leader after that.
     """
 
     def __init__(
@@ -36,13 +37,13 @@ class Upgrade:
         self._level = 0
 
     def applied(self, level: int) -> None:
-        """Handle the level of a configuration that was just applied."""
+        """Call `upgraded` if the configuration that was just applied has changed the feature level."""
         if level != self._level:
             self._level = level
             self._upgraded(level)
 
     def tick(self) -> None:
-        """Raise the level if it is time."""
+        """On the leader, raise the cluster's feature level if all members support a higher one."""
         node = self._node
         if node.role is not Role.LEADER or node.configuration.feature_level >= self._environment.feature_level:
             return
@@ -51,29 +52,33 @@ class Upgrade:
             return
         try:
             node.raise_feature_level(level)
-        except (ChangeRefused, NotLeader):  # Another change is in progress. The next tick tries again.
+        except (ChangeRefused, NotLeader):  # Another configuration change is in progress. The next tick retries.
             return
         self._events.feature_level_raised(level)
         self._wake()
 
     def committed_level(self) -> int:
-        """Return the level in the last configuration that is certainly committed, also if it is not applied yet after a start.
+        """Return the feature level of the latest configuration that is certainly committed.
 
-        A configuration only changes when the one before it is committed.
+        After a restart, that configuration may not be applied yet. If the current configuration is not known to be committed, the
+        previous one is used: a configuration change only begins once the preceding change is committed.
         """
         node = self._node
         configuration = node.configuration if node.is_configuration_committed else node.state.configurations.previous
         return configuration.feature_level
 
     def waits_for(self) -> tuple[str, ...]:
-        """Return the members that must be upgraded, or at least be running, before the cluster can use this node's level."""
+        """Return the members that must be upgraded or started before the cluster can use this node's highest feature level."""
         configuration, level = self._node.configuration, self._environment.feature_level
         if configuration.feature_level >= level:
             return ()
         return tuple(sorted(member for member in configuration.members if self._supported_level(member) < level))
 
     def _supported_level(self, member: str) -> int:
-        """Return the highest level that a member supports. One that is down may come back with any release."""
+        """Return the highest feature level that a member supports.
+
+        A member that is down counts as level 0, because it may come back with any release.
+        """
         if member == self._environment.node_id:
             return self._environment.feature_level
         identity = self._environment.transport.identity_of(member)
