@@ -1,29 +1,29 @@
-"""The client library: one implementation, and drivers for asyncio, Twisted and blocking programs (docs/client.md).
+"""The client library: one implementation, with drivers for asyncio, Twisted and blocking programs (docs/client.md).
 
-Import the public names from `hraft`. This package imports nothing by itself, so that scripts start fast.
+Import the public names from `hraft`. This package does not import its submodules, so that scripts start quickly.
 
-Each of these layers imports only from the layers below it:
+The package is layered. Each layer imports only from the layers listed below it:
 
 - `asyncio_client.py`, `twisted_client.py`, `blocking_client.py`: the three public clients, each with its driver
-- `client.py`: what they share: it creates the recipes and mirrors, and closes them
-- `blocking_handles/`, `movable_mirror.py`: the blocking forms of watches, recipes and mirrors, and what a fork does to them;
-  mirrors that move in tests
-- `isolation.py`: the list of clients that the pytest plugin moves to the node of each test
+- `client.py`: their common implementation, which creates and closes the recipes and mirrors
+- `blocking_handles/`: the blocking versions of watches, recipes and mirrors, and their behaviour after a fork
+- `movable_mirror.py`: mirrors that the pytest plugin redirects to the node of each test
+- `isolation.py`: the registry of clients that the pytest plugin redirects to the node of each test
 - `recipes/`, `mirrors/`: leases, locks, elections and jobs; live copies of keys, their cache, and typed settings
-- `calls.py`, `watch.py`, `watch_stream.py`: one method for each route of the store, and watches
-- `routing/`: scopes, the choice of a node, timeouts, retries, sessions and batches
-- `wire/`: requests, responses and their JSON
-- `drivers/`: all I/O and waiting: with aiohttp, with treq, or with sockets and threads
-- `checkpoints.py`: the periods of jobs, and which keys record them
-- `errors.py`, `results.py`, `transactions.py`, `credentials.py`: the values that programs pass and get
+- `calls.py`, `watch.py`, `watch_stream.py`: one method for each HTTP route of the store, and watches
+- `routing/`: cancellation scopes, node selection, timeouts, retries, sessions and batching
+- `wire/`: requests, responses and their JSON encoding
+- `drivers/`: all I/O and waiting, with aiohttp, with treq, or with sockets and threads
+- `checkpoints.py`: the periods of jobs, and the keys that record them
+- `errors.py`, `results.py`, `transactions.py`, `credentials.py`: the argument, result and exception types
 
-Each rule of docs/reference.md for the program around the client has one place: `Scope.end_with` for references,
-`blocking_handles/forks.py` for forks, and `routing/callbacks.py` for callbacks.
+docs/reference.md specifies how the client behaves within an application. Each of those rules is implemented in one place: garbage
+collection in `Scope.end_with`, forks in `blocking_handles/forks.py`, and callbacks in `routing/callbacks.py`.
 """
 
 from functools import partial
 
 from hraft.old_names import find_name
 
-#: The previews had the public names here.
+#: Preview releases exported the public names from this package. This hook keeps those imports working.
 __getattr__ = partial(find_name, __name__)

@@ -19,16 +19,16 @@ class AsyncioClient(Client):
         async with AsyncioClient("http://10.0.0.1:11000,10.0.0.2:11000") as client:
             await client.put("greeting", "hello")
 
-    `endpoints` are the URLs of some nodes, as a list or separated by commas (default: HRAFT_ENDPOINTS). For https, `cacert` is a
-    file with the certificate authorities of the nodes, and `cert` and `key` are the client's own certificate, if the nodes
-    require one. Raises BadAddress, CertificateUnusable.
+    `endpoints` are the URLs of one or more nodes, as a list or a comma-separated string (default: HRAFT_ENDPOINTS). For https,
+    `cacert` is a file with the certificate authorities of the nodes. `cert` and `key` are the client's own certificate and
+    private key, if the nodes require a client certificate. Raises BadAddress, CertificateUnusable.
 
     These are the other options:
 
     - `deadline_seconds` (default 30) limits a whole call, including its retries.
     - `timeout_seconds` (default 10) limits one attempt.
-    - `credentials` are the `Credentials` of a user (default: those in the environment).
-    - With `idempotent=False`, the client does not repeat a write that may have arrived, but raises OutcomeUnknown.
+    - `credentials` are the `Credentials` of a user (default: from the environment variables).
+    - With `idempotent=False`, the client does not retry a write that may have reached a node, but raises OutcomeUnknown.
     """
 
     def __init__(

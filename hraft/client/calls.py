@@ -1,4 +1,4 @@
-"""`Calls`: the methods of a client that make requests for keys, watches and leases. Locks, jobs and mirrors are built on them."""
+"""`Calls`: the client methods for keys, watches and leases. Locks, jobs and mirrors are built on these methods."""
 
 from __future__ import annotations
 
@@ -41,24 +41,27 @@ from hraft.old_names import old_arguments
 Key: TypeAlias = "str | bytes"
 Level: TypeAlias = Literal["linearizable", "lease", "stale"]
 LastSteps: TypeAlias = "dict[object, Callable[[Calls], Awaitable[object]]]"
-#: Large enough that requests cost little, and small enough that the node and the program often work at the same time.
+#: The page size of `items`. It is large enough to keep the cost of the requests low, and small enough that the node can often
+#: prepare one page while the application processes the previous page.
 _ITEMS_PAGE_KEYS_COUNT = 2_500
 
 
 class Calls:
-    """The methods for keys, watches and leases. Without `sessions`, writes have no Idempotency-Key."""
+    """The client methods for keys, watches and leases. If `sessions` is None, writes are sent without an Idempotency-Key."""
 
     def __init__(self, caller: Caller, sessions: Sessions | None) -> None:
         self._caller = caller
         self._sessions = sessions
         self._scope = caller.scope
-        #: What `close` still has to do for each lease and mirror, with calls that outlast the end of the client for a moment.
+        #: The cleanup coroutines that `close` runs for leases and mirrors, by owner. Each is passed a `Calls` object that still
+        #: works for a moment after the client's other calls have been cancelled.
         self._last_steps: LastSteps = {}
-        #: Watches that may not have begun. They must not miss the next write. A set would have no repeatable order.
+        #: Watches that may not have connected yet. Before the next write, each of them records the current revision, so that it
+        #: cannot miss that write. This is a dict and not a set, to keep the order deterministic.
         self._new_watches: WeakKeyDictionary[WatchStream, None] = WeakKeyDictionary()
 
     def _scoped(self, scope: Scope | None = None) -> ScopedCalls:
-        """Return the same methods, with calls that belong to another scope, or to the present one of this object."""
+        """Return a view of this client whose calls are cancelled when `scope` (default: the current scope) ends."""
         return ScopedCalls(self._caller, self._sessions, scope or self._scope, self._last_steps, self._new_watches)
 
     def _deadline(self, within_seconds: float | None = None) -> float:
@@ -78,12 +81,12 @@ class Calls:
         min_revision: int | None = None,
         revision: int | None = None,
     ) -> KeyValue | None:
-        """Return a key, or None if it does not exist.
+        """Return a key with its value, or None if the key does not exist.
 
-        A stale read can be answered by any node whose state is at most `max_lag_seconds` old and includes `min_revision`. With
-        `revision`, return the key as it was at that revision. Raises Compacted if the cluster no longer has it.
+        `level` is "linearizable", "lease" or "stale" (docs/http-api.md#consistency-of-reads). A stale read can be served by any
+        node whose state is at most `max_lag_seconds` old and includes `min_revision`.
 
-        `level` is "linearizable", "lease" or "stale" (docs/http-api.md#consistency-of-reads).
+        With `revision`, return the key as it was at that revision. Raises Compacted if the cluster no longer has that revision.
         """
         query = freshness(level, max_lag_seconds, min_revision)
         if revision is not None:
@@ -96,7 +99,10 @@ class Calls:
             return None
 
     async def ttl(self, key: Key) -> float | None:
-        """Return the seconds until a key expires, by its time to live or its lease; None if it has neither, or does not exist."""
+        """Return the seconds until a key expires, either by its time to live or with its lease.
+
+        Return None if the key does not expire, or does not exist.
+        """
         key = to_bytes(key, "a key")
         try:
             return await self._remaining_seconds(key_path(key, "ttl"), key)
@@ -105,7 +111,7 @@ class Calls:
         except Refused as error:
             if error.code != "not_found":
                 raise
-        pair = await self.get(key)  # hraft 0.2 only shows the time of a lease.
+        pair = await self.get(key)  # hraft 0.2 has no ttl route, so fall back to the remaining time of the key's lease.
         try:
             return None if pair is None or pair.lease is None else await self._remaining_seconds(f"/v1/leases/{pair.lease}")
         except LeaseNotFound:
@@ -128,10 +134,10 @@ class Calls:
         min_revision: int | None = None,
         revision: int | None = None,
     ) -> Page:
-        """Return the first keys with the prefix, or of the range [start, end).
+        """Return the first page of the keys with the prefix, or of the keys in the range [start, end).
 
-        `after=page.next` returns the next page, and with `revision=page.revision` it is of the same state. Raises Compacted if
-        the cluster no longer has the revision.
+        Pass `after=page.next` to get the next page. Also pass `revision=page.revision` to read all pages from the same state of
+        the store. Raises Compacted if the cluster no longer has that revision.
         """
         request = _page_request(prefix, start, end, after, limit, keys_only, level, max_lag_seconds, min_revision, revision)
         response = check_success(await self._call(request))
@@ -139,18 +145,18 @@ class Calls:
         return encoding.read_page(response.body, int(age) / 1000 if age.isdigit() else None)
 
     async def count(self, prefix: Key | None = None, *, start: Key | None = None, end: Key | None = None) -> int:
-        """Return the number of keys."""
+        """Return the number of keys with the prefix, or in the range [start, end)."""
         query = query_of([*range_query(prefix, start, end), ("count_only", None)])
         return encoding.read_page(check_success(await self._call(Request("GET", "/v1/kv", query))).body, None).count
 
     async def items(self, prefix: Key | None = None, **options: Any) -> AsyncIterator[KeyValue]:
-        """Iterate over all keys, with the options of `get_many`. The pages may have different revisions."""
+        """Iterate over all selected keys, with the options of `get_many`. Each page may be read at a different revision."""
         async for pairs in self._pages(prefix, options):
             for pair in pairs:
                 yield pair
 
     async def _pages(self, prefix: Key | None, options: dict[str, Any]) -> AsyncIterator[Iterator[KeyValue]]:
-        """Yield the keys of each page. The node prepares the next one while the program reads them."""
+        """Yield the keys page by page. The next page is prefetched while the application processes the current page."""
         options = {"limit": _ITEMS_PAGE_KEYS_COUNT, **options}
         response = await self._call(_page_request(prefix, **options))
         while True:
@@ -178,11 +184,11 @@ class Calls:
     ) -> PutResult:
         """Set a key, and attach it to a lease if one is given.
 
-        With `ttl_seconds`, the cluster deletes the key after this time, unless it is set again. The time is a number or a
-        timedelta, and is rounded up to whole seconds. Without `ttl_seconds` and `lease`, the key no longer expires.
+        With `ttl_seconds`, the cluster deletes the key after this time, unless the key is set again. The time is a number or a
+        timedelta, and is rounded up to whole seconds. A put with neither `ttl_seconds` nor `lease` removes any previous expiry.
 
-        With `if_revision` or `if_absent`, the key is only set if it has that mod_revision or does not exist; otherwise
-        ConditionFailed is raised. Raises LeaseNotFound.
+        With `if_revision`, the key is set only if its `mod_revision` has that value. With `if_absent`, it is set only if it does
+        not exist. Raises ConditionFailed if the condition is not met, and LeaseNotFound if the lease does not exist.
         """
         if if_absent and if_revision is not None:
             raise ValueError("pass if_absent or if_revision, and not both: a key that is absent has no revision")
@@ -197,10 +203,10 @@ class Calls:
         return decode_key_write(await self._sent(request), encoding.read_put, key)
 
     async def increment(self, key: Key, by: int = 1, *, ttl_seconds: Ttl | None = None) -> int:
-        """Add `by` to the whole number in a key, atomically, and return the sum. A missing key counts as 0.
+        """Atomically add `by` to the integer in a key, and return the sum. A missing key counts as 0.
 
-        With `ttl_seconds`, the cluster deletes the key after this time, unless it has a time to live or a lease already.
-        Raises Refused if the value is not a whole number.
+        With `ttl_seconds`, the cluster deletes the key after this time, unless the key already has a time to live or a lease.
+        Raises Refused if the value is not an integer.
         """
         amount = to_integer(by, "by")
         query: list[Pair] = [("by", str(amount))]
@@ -215,7 +221,10 @@ class Calls:
         return await self._increment_by_comparing(key, amount, ttl_seconds)
 
     async def _increment_by_comparing(self, key: Key, amount: int, ttl_seconds: Ttl | None) -> int:
-        """Increment in a cluster with members that run hraft 0.2. Raises Unavailable if others change the key all the time."""
+        """Increment with a compare-and-swap loop, for clusters with members that run hraft 0.2, which has no increment.
+
+        Raises Unavailable if other clients keep changing the key until the deadline.
+        """
         deadline = self._deadline()
         current = await self.get(key)
         while self._caller.driver.seconds() < deadline:
@@ -242,7 +251,7 @@ class Calls:
         raise Unavailable(f"other clients have changed the key {_shown(key)} before each attempt to increment it")
 
     async def delete(self, key: Key, *, if_revision: int | None = None, want_previous: bool = False) -> DeleteResult:
-        """Delete a key. A missing key is only an error with `if_revision` (ConditionFailed)."""
+        """Delete a key. A missing key is not an error, except with `if_revision`, which then raises ConditionFailed."""
         query = query_of([("prev", None)] if want_previous else [])
         key = to_bytes(key, "a key")
         request = Request("DELETE", key_path(key), query, if_match(if_revision), is_redirected=True)
@@ -257,14 +266,14 @@ class Calls:
     async def delete_prefix(self, prefix: Key, *, all_keys: bool = False) -> DeleteResult:
         """Delete the keys with the prefix atomically.
 
-        An empty prefix selects every key in the store, including locks, and needs `all_keys`. Raises LimitReached.
+        An empty prefix selects every key in the store, including locks, and requires `all_keys=True`. Raises LimitReached.
         """
         return await self._delete_range(prefix_query(prefix), all_keys)
 
     async def delete_range(self, start: Key, end: Key, *, all_keys: bool = False) -> DeleteResult:
-        """Delete the keys of the range [start, end) atomically. An empty `end` means up to the last key.
+        """Delete the keys in the range [start, end) atomically. An empty `end` means up to the last key.
 
-        `all_keys` as for `delete_prefix`. Raises LimitReached.
+        A range that covers the whole store requires `all_keys=True`, as in `delete_prefix`. Raises LimitReached.
         """
         return await self._delete_range(bounds_query(start, end), all_keys)
 
@@ -297,10 +306,10 @@ class Calls:
         previous: bool = False,
         reconnect_timeout_seconds: float | None = None,
     ) -> Watch:
-        """Watch a key, the keys with a prefix, or those of the range [start, end).
+        """Watch a key, the keys with a prefix, or the keys in the range [start, end).
 
         The watch delivers all changes after revision `since`, by default from now on. It fails with Unavailable if it has no
-        connection for `reconnect_timeout_seconds` (default: the deadline of the client).
+        connection for `reconnect_timeout_seconds` (default: the client's `deadline_seconds`).
         """
         if key is not None and not (prefix is None and start is None and end is None):
             raise ValueError("pass a key, a prefix, or start and end, and only one of these")
@@ -309,7 +318,9 @@ class Calls:
         timeouts = self._caller.timeouts.deadline_seconds if reconnect_timeout_seconds is None else reconnect_timeout_seconds
         first_revision = None if since is None else to_integer(since, "since")
         stream = WatchStream(self._caller, self._scope.child(), query, first_revision, timeouts)
-        if since is None and not self._caller.driver.is_blocking:  # A blocking watch is marked at once.
+        # A watch without `since` must record its start revision before the next write. A blocking watch does that when it is
+        # created.
+        if since is None and not self._caller.driver.is_blocking:
             self._new_watches[stream] = None
         return Watch(stream)
 
@@ -331,7 +342,7 @@ class Calls:
             query = [("after", str(following))]
 
     async def renew(self, lease: int, within_seconds: float | None = None) -> LeaseTimes:
-        """Renew a lease, so that it lives for its whole time to live again. Raises LeaseNotFound."""
+        """Renew a lease, which resets its remaining time to its full time to live. Raises LeaseNotFound."""
         return encoding.read_lease((await self._send_renewal(lease, within_seconds)).body)
 
     async def _send_renewal(self, lease: int, within_seconds: float | None) -> Response:
@@ -360,7 +371,7 @@ class Calls:
 
 
 class ScopedCalls(Calls):
-    """The calls that recipes and mirrors are built on, and the parts of the client that they need."""
+    """A view of a client for recipes and mirrors: its calls are tied to one cancellation scope, and it exposes some internals."""
 
     def __init__(
         self,
@@ -377,16 +388,19 @@ class ScopedCalls(Calls):
         self._new_watches = new_watches
 
     def within(self, scope: Scope) -> ScopedCalls:
-        """Return the same methods, with calls that belong to another scope."""
+        """Return a view of the same client whose calls are cancelled when `scope` ends."""
         return self._scoped(scope)
 
     def changes(self, keys: Sequence[Pair], since: int, reconnect_timeout_seconds: float | None = None) -> WatchStream:
-        """Return the changes of the keys that a query selects. The caller closes the stream."""
+        """Return a stream of the changes after revision `since` to the keys that the query parameters `keys` select.
+
+        The caller must close the stream.
+        """
         seconds = self.caller.timeouts.deadline_seconds if reconnect_timeout_seconds is None else reconnect_timeout_seconds
         return WatchStream(self.caller, self.scope.child(), keys, since, seconds)
 
     async def read(self, request: Request) -> Response:
-        """Send any read, and return its successful response."""
+        """Send an arbitrary read request, and return its response. An error response is raised as an exception."""
         return check_success(await self._call(request))
 
     deadline = Calls._deadline
@@ -395,7 +409,10 @@ class ScopedCalls(Calls):
 
 
 def calls_of(client: Calls) -> ScopedCalls:
-    """Return the present calls of a client. A fork, or the pytest plugin, gives a client new ones."""
+    """Return a `ScopedCalls` view of a client's current state.
+
+    Do not cache the result: a fork, or the pytest plugin, replaces the client's scope and session.
+    """
     return client._scoped()
 
 
@@ -424,7 +441,10 @@ def _page_request(
 
 
 async def _begin_early(caller: Caller, request: Request) -> Callable[[], Awaitable[Response | None]]:
-    """Send a read in the background. Return a function that waits for its response, or returns None: then send it again."""
+    """Start a read in the background, and return an async function that waits for its response.
+
+    That function returns None if the read has failed or is late. The caller must then send the request again.
+    """
     ended, responses = caller.driver.latch(), list[Response]()
     deadline = caller.deadline(min(CLIENT_FIRST_ATTEMPT_SECONDS, caller.timeouts.deadline_seconds))
 
@@ -443,12 +463,17 @@ async def _begin_early(caller: Caller, request: Request) -> Callable[[], Awaitab
         caller.driver.start(send)
     except NoThread:
         ended.set()
-    await ended.wait(0)  # An event loop sends nothing while the program reads.
+    # Yield to the event loop, so that the request is sent now. The loop does not run while the application processes the current
+    # page.
+    await ended.wait(0)
     return response
 
 
 def _number(pair: KeyValue) -> int:
-    """Return the whole number in a key. Spaces around it are ignored, such as the newline that `echo` adds. Raises Refused."""
+    """Parse a key's value as an integer. Raises Refused if it is not an integer.
+
+    Surrounding whitespace is ignored, such as the newline that `echo` adds.
+    """
     if re.fullmatch(rb"\s*[+-]?[0-9]{1,1000}\s*", pair.value) is None:
         shown = f"{pair.text[:40]!r}{'...' if len(pair.text) > 40 else ''}"
         raise Refused(f"the value of {_shown(pair.key)} is {shown}, and not a whole number; set it to one first", "not_a_number")

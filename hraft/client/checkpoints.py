@@ -1,7 +1,8 @@
 """Recognizes checkpoints: keys in which hraft records the progress of a job. The manual also calls them marks.
 
-They are the last period of `once`, the last runs of Celery beat, and counters of rate limits that are too long for a ttl. If a
-checkpoint is deleted or set back, a job runs twice. Only its name and its value distinguish a checkpoint from a setting.
+There are three kinds: the last completed period of a `once` job, the last run of a Celery beat task, and the counter of a rate
+limit whose window is too long for a ttl. If a checkpoint is deleted or rolled back, a job runs twice. A checkpoint is an ordinary
+key, so it can be told from a setting only by its name and value.
 """
 
 from __future__ import annotations
@@ -18,7 +19,11 @@ NUMBER: Final = re.compile(r"[0-9]+")
 
 
 def check_period(period: str) -> str:
-    """Return a period unchanged. Raises ValueError if later ones would not be greater, as after "23:59" or "31.12.2027"."""
+    """Validate the name of a job's period, such as "2027-03", and return it unchanged.
+
+    Raises ValueError if the name is too long or not printable, or if later periods would not sort after it. For example, "23:59"
+    is followed by "00:00", and "31.12.2027" by "01.01.2028".
+    """
     if len(to_text(period, "a period")) > PERIOD_CHARACTERS_COUNT or not period.isprintable():
         raise ValueError(f"a period must have at most {PERIOD_CHARACTERS_COUNT} printable characters, unlike {period[:40]!r}")
     numbers = NUMBER.findall(period)
@@ -33,7 +38,10 @@ def numbers_of(period: str) -> list[int]:
 
 
 class _LastRun(msgspec.Struct):
-    """The fields that identify a value of `hraft.contrib.celery`, which cannot be imported without Celery."""
+    """The fields by which a last-run record of `hraft.contrib.celery` is recognized.
+
+    They are repeated here because that module cannot be imported without Celery.
+    """
 
     last_run_at: str
     total_run_count: int
@@ -41,13 +49,14 @@ class _LastRun(msgspec.Struct):
 
 
 def checkpoint_position(key: bytes, value: bytes) -> list[int] | None:
-    """Return numbers that grow as a checkpoint advances, or None for any other key."""
+    """Return a list of numbers that compares greater as the checkpoint advances, or None if the key is not a checkpoint."""
     try:
         if b"/runs/" in key and value.startswith(b"{"):
             return [msgspec.json.decode(value, type=_LastRun).total_run_count]
         if key.startswith(b"LIMITS:"):
             return [int(value)]
-        if key.endswith(b"/once") and value != b"0":  # A setting such as `retry/once` can be switched from 1 to 0.
+        # The value "0" is not a checkpoint, because an ordinary setting such as `retry/once` may be switched from 1 to 0.
+        if key.endswith(b"/once") and value != b"0":
             return numbers_of(check_period(value.decode()))
     except (msgspec.DecodeError, ValueError, RecursionError):
         pass

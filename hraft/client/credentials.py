@@ -14,19 +14,21 @@ from hraft.errors import BadUserFile
 from hraft.net.secrets import is_in_quotes, read_secret, visible
 
 _TOKEN = re.compile(r"[!-9;-~]{1,1024}")
-#: A token from `hraft users token`.
+#: The format of the tokens that `hraft users token` generates.
 _OWN_TOKEN = re.compile(r"hraft_[\w-]{43}", re.ASCII)
-#: These paths name file descriptors, which may later belong to other files.
+#: Paths with these prefixes refer to file descriptors. They are never reread, because a descriptor may later refer to a different
+#: file.
 _DESCRIPTORS = ("/dev/stdin", "/dev/fd/", "/proc/")
 
 
 class Credentials(Struct, frozen=True, dict=True):
     """The credentials of one user. The secret does not appear in `repr`.
 
-    If they are from a file, a client reads that again when a node refuses them.
+    If the credentials were read from a file, the client rereads the file when a node rejects them.
     """
 
-    # The file is in `__dict__`, and no field: equal secrets are equal credentials, wherever they are from.
+    # The path of the credentials file is stored in `__dict__`, and not in a field, so that it does not affect equality:
+    # credentials with the same secret are equal, regardless of their source.
     authorization: str
 
     def __repr__(self) -> str:
@@ -40,7 +42,7 @@ class Credentials(Struct, frozen=True, dict=True):
 
     @classmethod
     def of_password(cls, user: str, password: str) -> Credentials:
-        """Return the credentials for a name and password. A line end after them is ignored. Raises BadUserFile."""
+        """Return the credentials for a user name and password. A trailing newline in either is ignored. Raises BadUserFile."""
         for what, given in (("a user's name", user), ("a password", password)):
             if not isinstance(given, str):
                 raise TypeError(f"{what} must be str, and not {type(given).__name__}")
@@ -53,7 +55,7 @@ class Credentials(Struct, frozen=True, dict=True):
 
     @classmethod
     def of_token(cls, token: str) -> Credentials:
-        """Return the credentials for a token. Raises BadUserFile for an invalid token, without showing it."""
+        """Return the credentials for a token. Raises BadUserFile if it is invalid; the message does not include the token."""
         if not isinstance(token, str):
             raise TypeError(f"a token must be str, and not {type(token).__name__}")
         text = visible(token, "the token").strip()
@@ -65,9 +67,14 @@ class Credentials(Struct, frozen=True, dict=True):
 
     @classmethod
     def from_environment(cls) -> Credentials | None:
-        """Return the credentials in the environment, or None. Raises BadUserFile.
+        """Return the credentials from the environment variables, or None if there are none. Raises BadUserFile.
 
-        The first of these is used: HRAFT_TOKEN; HRAFT_USER with HRAFT_PASSWORD, or with HRAFT_PASSWORD_FILE; HRAFT_TOKEN_FILE.
+        The first of these that is set is used:
+
+        1. HRAFT_TOKEN
+        2. HRAFT_USER with HRAFT_PASSWORD
+        3. HRAFT_USER with HRAFT_PASSWORD_FILE
+        4. HRAFT_TOKEN_FILE
         """
         token, user, password = (os.environ.get(f"HRAFT_{name}") for name in ("TOKEN", "USER", "PASSWORD"))
         password_file, token_file = (os.environ.get(f"HRAFT_{name}_FILE") or "-" for name in ("PASSWORD", "TOKEN"))
@@ -75,34 +82,44 @@ class Credentials(Struct, frozen=True, dict=True):
             return cls.of_token(token)
         if user and password:
             return cls.of_password(user, password)
-        # `-` is the stdin of the command. That of a program, which may be its child, is not ours to read.
+        # Ignore the file name `-`, which means stdin to the `hraft` command. A program that the command has started may inherit
+        # the variable, and this library must not read that program's stdin.
         if user and password_file != "-":
             return cls._of_password_file(user, password_file, "HRAFT_PASSWORD_FILE")
         return read_credentials(token_file, "HRAFT_TOKEN_FILE") if token_file != "-" else None
 
     @classmethod
     def _of_password_file(cls, user: str, path: str, option: str) -> Credentials:
-        """Return the credentials for a name and the password in a file. `option` has passed the path. Raises BadUserFile."""
+        """Return the credentials for a user whose password is in the file `path`. Raises BadUserFile.
+
+        `option` is the name of the option or environment variable that specified the path. It is used in error messages.
+        """
         return cls.of_password(user, read_secret(path, option))._remember_file(path, user)
 
     def _remember_file(self, path: str, user: str | None = None) -> Credentials:
-        """Note where these new credentials are from. With `user`, the file has only the password."""
+        """Record the file that these credentials were read from, for `_read_again`, and return `self`.
+
+        Pass `user` if the file contains only the password.
+        """
         if path != "-" and not path.startswith(_DESCRIPTORS):
-            # Links are not resolved, because Kubernetes changes a secret by replacing one.
+            # Symlinks are not resolved, because Kubernetes updates a secret by replacing a symlink.
             vars(self)["_file"] = path if os.path.isabs(path) else os.path.join(os.getcwd(), path), user
         return self
 
     def _read_again(self) -> Credentials:
-        """Return the credentials that their file has now; these if there is no file, or if it is invalid."""
+        """Reread the credentials file, and return its current credentials. Return `self` if there is no valid file."""
         path, user = vars(self).get("_file", ("", None))
-        if os.path.isfile(path):  # A pipe would block.
+        if os.path.isfile(path):  # Only reread a regular file: opening a named pipe would block.
             with suppress(BadUserFile):
                 return read_credentials(path) if user is None else self._of_password_file(user, path, "")
         return self
 
     @property
     def _doubt(self) -> str:
-        """The probable reason if a node rejects these credentials; empty without one. They may be right all the same."""
+        """A hint at a likely mistake in these credentials, to show if a node rejects them. Empty if nothing looks wrong.
+
+        A hint does not prove that the credentials are wrong.
+        """
         scheme, _, value = self.authorization.partition(" ")
         if scheme == "Bearer":
             is_damaged = value.startswith("hraft_") and not _OWN_TOKEN.fullmatch(value)
@@ -115,10 +132,13 @@ class Credentials(Struct, frozen=True, dict=True):
 
 
 def read_credentials(path: str, option: str = "the file with the credentials") -> Credentials:
-    """Read credentials from a file whose first line is user:password or a token.
+    """Read credentials from a file whose first line is `user:password` or a token.
 
-    A client reads the file again when a node refuses them.
-    `option` has passed the path, for errors. Raises BadUserFile, also if other users may read the file.
+    A client rereads the file when a node rejects the credentials.
+
+    `option` is what error messages call the file, for example the name of your command-line option for `path`.
+
+    Raises BadUserFile if the file is unreadable or invalid, or if other users have permission to read it.
     """
     line = read_secret(path, option)
     if is_in_quotes(line):

@@ -1,6 +1,7 @@
-"""The clients without explicit endpoints, and their mirrors, which the pytest plugin moves to the node of each test.
+"""Test isolation: lets the pytest plugin redirect an application's clients to the node of each test.
 
-Outside of pytest, they are only listed here when they are created. Their calls never look at this module.
+This applies to clients that were created without explicit endpoints, and to their mirrors. Outside of pytest, they are merely
+registered here when they are created. Their calls never use this module.
 """
 
 from __future__ import annotations
@@ -28,11 +29,15 @@ _PACKAGE = os.path.dirname(os.path.dirname(__file__)) + os.sep
 
 
 class DefaultEndpoints(str):
-    """Endpoints that the program has not chosen."""
+    """Marks endpoints that came from the environment or the default, and that the pytest plugin may therefore replace."""
 
 
 class Place(NamedTuple):
-    """Where isolated clients are. `url` may have to start the node. `directory` is temporary, and gets the caches."""
+    """The node to which the pytest plugin redirects clients.
+
+    `url` returns the node's URL, and starts the node first if necessary. `directory` is a temporary directory for the cache files
+    of mirrors. `is_test` is True for the node of a single test, and False for the node that is used outside of tests.
+    """
 
     url: Callable[[], str]
     directory: Path
@@ -40,21 +45,22 @@ class Place(NamedTuple):
 
 
 class Movable(Protocol):
-    """A client or a mirror."""
+    """A client or a mirror that the pytest plugin can redirect to another node."""
 
     @property
     def _scope(self) -> Scope:
-        """It has ended if the object is closed."""
+        """The object's cancellation scope, which has ended if the object is closed."""
 
     def _move(self) -> None:
-        """Begin again at the present place. The scope has ended."""
+        """Restart the object on the node in the global `place`. Called after the object's scope has been ended."""
 
 
-#: None unless pytest runs with `hraft_isolate`.
+#: The node to which clients are currently redirected. None unless pytest runs with `hraft_isolate`.
 place: Place | None = None
-#: In the order of their creation, so each client comes before its mirrors.
+#: Weak references to all registered clients and mirrors. They are in creation order, so each client precedes its mirrors.
 _listed: dict[ref[Movable], None] = {}
-#: Those that belong to the application, and not to one test. If a test closes them, they are open again after it.
+#: The clients and mirrors that belong to the application, and not to a single test, by `id`. If a test closes one of them, it is
+#: reopened after the test.
 _lasting: dict[int, Movable] = {}
 
 
@@ -62,24 +68,35 @@ _lasting: dict[int, Movable] = {}
 
 
 def applies(endpoints: object) -> bool:
-    """Return whether a client with these endpoints is isolated now. Then it takes nothing from the environment."""
+    """Return whether the pytest plugin currently redirects a client with these endpoints to a test node.
+
+    Such a client ignores the environment variables.
+    """
     return place is not None and (endpoints is None or isinstance(endpoints, DefaultEndpoints))
 
 
 def present(endpoints: Any) -> Any:
-    """Return the endpoints to use in place of these."""
+    """Return the test node's URL if the pytest plugin currently redirects these endpoints, and otherwise `endpoints`."""
     return DefaultEndpoints(place.url()) if place is not None and applies(endpoints) else endpoints
 
 
 def tls_files(endpoints: object, cacert: str | None, cert: str | None, key: str | None) -> TlsFiles:
-    """Return the files of a client. An isolated one has none: its node has no TLS, and they may exist only in production."""
-    from hraft.client.drivers.tls import TlsFiles  # pytest loads this module before gevent can patch `ssl`.
+    """Return a client's TLS files, or an empty `TlsFiles` if the pytest plugin redirects the client to a test node.
+
+    A test node does not use TLS, and the files may exist only in production.
+    """
+    # Imported here, because it imports `ssl`, and pytest loads this module before gevent can patch `ssl`.
+    from hraft.client.drivers.tls import TlsFiles
 
     return TlsFiles(None, None, None, {}) if applies(endpoints) else TlsFiles(cacert, cert, key)
 
 
 def cache_path(endpoints: object, path: str | None) -> str | None:
-    """Return the file to use in place of a mirror's cache. One in the directory of the test is not the application's."""
+    """Return the path to use for a mirror's cache file.
+
+    Under test isolation, the application's cache file is replaced with a file in the temporary directory. A path that is already
+    in that directory was chosen by the test, and is returned unchanged.
+    """
     if place is None or path is None or not applies(endpoints) or path.startswith(f"{place.directory}{os.sep}"):
         return path
     from hashlib import sha256
@@ -88,16 +105,18 @@ def cache_path(endpoints: object, path: str | None) -> str | None:
 
 
 def add(movable: Movable) -> None:
-    """List a client without explicit endpoints, or a mirror of one."""
-    # The callback runs no Python code, in which an exception of a signal handler would be lost.
+    """Register a client that has no explicit endpoints, or a mirror of such a client."""
+    # The weakref callback is a built-in method. In a callback written in Python, a signal handler could raise an exception, which
+    # would be swallowed.
     _listed[ref(movable, _listed.pop)] = None
-    # Django imports the views during the first test that makes a request.
+    # The object belongs to the application if it is created outside of a test, or during an import. Imports can happen inside a
+    # test: Django imports the views during the first test that makes a request.
     if place is not None and (not place.is_test or any(name.startswith("<frozen importlib") for name in _calling_files())):
         _lasting[id(movable)] = movable
 
 
 def is_lasting(movable: Movable) -> bool:
-    """Return whether it belongs to the application, and not to one test."""
+    """Return whether a client or mirror belongs to the application, and not to a single test."""
     return id(movable) in _lasting
 
 
@@ -106,7 +125,10 @@ def is_lasting(movable: Movable) -> bool:
 
 @contextmanager
 def moved_to(new: Place) -> Iterator[None]:
-    """Isolate the clients at a place during the block. If there was none before, they are closed after it."""
+    """Redirect all registered clients and mirrors to the node `new` for the duration of the block.
+
+    Afterwards they return to the previous test node, or are closed if there was none.
+    """
     old = place
     try:
         _move_all(new)
@@ -136,7 +158,10 @@ def _living() -> list[Movable]:
 
 
 def warn_of_calls(url: str, patch: Callable[[object, str, object], object]) -> None:
-    """Let the listed clients and blocking mirrors warn if they use another node than this. `patch` sets an attribute."""
+    """Patch the registered clients and blocking mirrors to warn when they are used without `url` among their endpoints.
+
+    `patch` has the signature of `setattr`.
+    """
     each: Any
     for each in _living():
         if each._scope.reason is not None:
@@ -149,7 +174,8 @@ def warn_of_calls(url: str, patch: Callable[[object, str, object], object]) -> N
 
 
 def _warn_of_request(url: str, caller: Caller, call: Callable[..., object], request: Request, *more: Any, **options: Any) -> Any:
-    # Renewals and mirrors go on in the background, whatever the test does.
+    # Warn only about writes and the application's own reads. Lease renewals and mirrors run in the background regardless of what
+    # the test does.
     if request.is_write or options.get("scope") in (None, caller.scope):
         return _warn_and_call(url, caller, call, request, *more, **options)
     return call(request, *more, **options)
@@ -167,7 +193,7 @@ def _warn_and_call(url: str, caller: Caller, call: Callable[..., object], *argum
 
 
 def _calling_files() -> list[str]:
-    """Return the file of each frame, from the calling one outwards."""
+    """Return the file names of the stack frames, from the caller's frame outwards."""
     from inspect import currentframe
     from traceback import walk_stack
 

@@ -1,4 +1,4 @@
-"""A mirror for asyncio or Twisted that the pytest plugin moves to the node of each test, together with its client."""
+"""Lets the pytest plugin redirect an asyncio or Twisted mirror, along with its client, to the node of each test."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from hraft.client.routing.scope import Scope
 
 
 class MovableSlot(FollowerSlot[F]):
-    """See `isolation.Movable`."""
+    """Holds a mirror's current `Follower`, and replaces it when the pytest plugin switches nodes (`isolation.Movable`)."""
 
     def __init__(self, create: Callable[[], F]) -> None:
         super().__init__(create)
-        #: Calls a function in the event loop in which the mirror has begun.
+        #: Schedules a function in the event loop that entered the mirror's `async with` block. None until the block is entered.
         self._call_in_loop: Callable[[Callable[[], object]], object] | None = None
         isolation.add(self)
 
@@ -24,14 +24,16 @@ class MovableSlot(FollowerSlot[F]):
         return self.follower.scope
 
     async def enter(self) -> None:
-        """Begin the block, and note its event loop."""
+        """Enter the mirror's `async with` block, and remember the current event loop."""
         from asyncio import get_running_loop
 
         await super().enter()
         self.keep_alive()
         try:
             self._call_in_loop = get_running_loop().call_soon_threadsafe
-        except RuntimeError:  # The reactor runs in the thread of the tests.
+        # No asyncio loop is running, so this is Twisted. Its reactor runs in the same thread as the tests, so functions can be
+        # called directly.
+        except RuntimeError:
             self._call_in_loop = lambda function: function()
 
     def _move(self) -> None:
@@ -39,7 +41,8 @@ class MovableSlot(FollowerSlot[F]):
             self._call_in_loop = None
         follower = self.renew()
         if self._call_in_loop is not None:
-            # Its block goes on, and its reads cannot wait. The node of a test begins without keys.
+            # The mirror's `async with` block is still open, and reads from a mirror cannot wait for it to load. So start with an
+            # empty copy, which is correct because the node of a test starts without keys.
             follower.begin_empty()
             self.keep_alive()
             with suppress(RuntimeError):  # The loop is closed.

@@ -9,7 +9,10 @@ from msgspec import Struct
 
 
 class KeyValue(Struct, frozen=True, gc=False):
-    """A key with its record. `value` is empty if only keys were requested. `lease` is None if the key is not attached to one."""
+    """A key with its value and metadata.
+
+    `value` is empty if only keys were requested. `lease` is None if the key is not attached to a lease.
+    """
 
     key: bytes
     value: bytes
@@ -47,11 +50,11 @@ class DeleteResult(Struct, frozen=True):
 
 
 class Page(Struct, frozen=True):
-    """A page of a range, in key order. Iterating over it gives its `pairs`.
+    """A page of a range, in key order. Iterating over it yields its `pairs`.
 
-    `next` is the argument `after` for the next page, or None after the last one. `count` is the number of keys in the whole
-    range, `revision` that of the store. `age_seconds` is the maximum age of a stale read, or None if it is unknown or the read
-    was not stale.
+    Pass `next` as the `after` argument to get the next page; it is None on the last page. `count` is the number of keys in the
+    whole range. `revision` is the revision of the store at which the page was read. `age_seconds` is the maximum age of a stale
+    read, or None if the age is unknown or the read was not stale.
     """
 
     pairs: tuple[KeyValue, ...]
@@ -65,7 +68,10 @@ class Page(Struct, frozen=True):
 
 
 class PutDone(Struct, frozen=True):
-    """The result of a Put or an Increment in a transaction. The record has a value only after an Increment: the sum."""
+    """The result of a Put or an Increment in a transaction.
+
+    `record` has a value only after an Increment, where it is the sum.
+    """
 
     record: KeyValue
     previous: KeyValue | None = None
@@ -98,7 +104,7 @@ OperationDone: TypeAlias = PutDone | DeleteDone | GetDone | TxnDone
 class TxnResult(Struct, frozen=True):
     """The result of a transaction: whether all comparisons were true, and the results of the executed operations.
 
-    Test its `succeeded`: the result itself is always true.
+    Check `result.succeeded`, and not `if result:`, because the object itself is always truthy.
     """
 
     succeeded: bool
@@ -127,7 +133,7 @@ class Change(Struct, frozen=True):
 
 
 class LeaseTimes(Struct, frozen=True):
-    """The times of a lease as seen by the leader. `keys` are only set by `lease_times`."""
+    """A lease's time to live and remaining time, as seen by the leader. Only `lease_times` fills in `keys`."""
 
     lease: int
     ttl_seconds: float
@@ -144,7 +150,7 @@ class LeaseListed(Struct, frozen=True):
 
 
 class Member(Struct, frozen=True):
-    """A member of the cluster. Lag and last contact are None if the node that has responded does not know them."""
+    """A member of the cluster. `lag_count` and `last_contact_seconds` are None if the responding node does not have them."""
 
     node_id: str
     raft_address: str
@@ -154,7 +160,7 @@ class Member(Struct, frozen=True):
     match_index: int | None = None
     lag_count: int | None = None
     last_contact_seconds: float | None = None
-    #: Whether it stays a learner until it is promoted.
+    #: Whether the member stays a learner until it is promoted explicitly, instead of becoming a voter when it has caught up.
     is_replica: bool = False
 
 

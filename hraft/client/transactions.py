@@ -1,7 +1,7 @@
-"""Transactions: comparisons, and the operations to execute if all of them are true or not.
+"""The parts of a transaction: comparisons, and the operations to execute depending on whether all comparisons are true.
 
-    [Compare("a").version == 0]    the key a does not exist
-    [Compare("a").value == "1"]    it exists and has this value
+    [Compare("a").version == 0]    the key "a" does not exist
+    [Compare("a").value == "1"]    the key "a" exists and has the value "1"
 
 `hraft.client.wire.encoding` converts them to JSON.
 """
@@ -23,7 +23,8 @@ Relation: TypeAlias = Literal["=", "!=", "<", ">"]
 #: A time to live. Fractions of a second are rounded up.
 Ttl: TypeAlias = float | timedelta
 _Operand = TypeVar("_Operand")
-#: A decimal number without leading zeros. Such numbers have different lengths, so their byte order is not their numeric order.
+#: Matches a decimal number without zero padding. Such numbers vary in length, so comparing them byte by byte does not give their
+#: numeric order.
 _UNPADDED_NUMBER = re.compile(rb"-?(0|[1-9][0-9]*)(\.[0-9]+)?")
 _BYTE_ORDER = (
     '< and > compare values byte by byte, so "5" > "19"; to check a number, read the key, test the number in Python, '
@@ -32,7 +33,10 @@ _BYTE_ORDER = (
 
 
 def to_bytes(given: str | bytes, what: str = "a key or value") -> bytes:
-    """Encode text as UTF-8 and return bytes unchanged. Raises TypeError for other types: bytes(8080) would be 8,080 NUL bytes."""
+    """Encode a string as UTF-8, or return bytes unchanged. `what` names the argument in the error message.
+
+    Other types raise TypeError, and are not converted: `bytes(8080)` would be 8,080 NUL bytes.
+    """
     if isinstance(given, str):
         return given.encode()
     if isinstance(given, bytes | bytearray | memoryview):
@@ -45,7 +49,8 @@ def to_bytes(given: str | bytes, what: str = "a key or value") -> bytes:
 
 def to_integer(given: object, what: str) -> int:
     """Return an integer unchanged. Raises TypeError for other types, including bool."""
-    if type(given) is int or (isinstance(given, SupportsIndex) and not isinstance(given, bool)):  # A protocol is slow.
+    # Test for `int` first: `isinstance` with a protocol is slow.
+    if type(given) is int or (isinstance(given, SupportsIndex) and not isinstance(given, bool)):
         return index(given)
     own_id = getattr(given, "id", None)
     hint = f"; pass its id: {own_id}" if isinstance(own_id, int) else ""
@@ -63,7 +68,10 @@ def to_seconds(given: object) -> int:
 
 
 def to_text(given: str, what: str) -> str:
-    """Return text unchanged. Raises TypeError for other types: JSON would encode bytes as Base64."""
+    """Return a string unchanged, and raise TypeError for other types.
+
+    Bytes are rejected because JSON would encode them as Base64.
+    """
     if isinstance(given, str):
         return given
     raise TypeError(f"{what} must be str, and not {_shown(given)}")
@@ -74,7 +82,10 @@ def _shown(given: object) -> str:
 
 
 class Comparison(Struct, frozen=True):
-    """A comparison of `target` of a key with `operand`. With `is_prefix`, it must be true for every key with that prefix."""
+    """A condition in a transaction, which compares a key's `target`, such as its value or version, with `operand`.
+
+    With `is_prefix`, the condition must hold for every key that starts with `key`.
+    """
 
     key: bytes
     target: Target
@@ -83,7 +94,7 @@ class Comparison(Struct, frozen=True):
     is_prefix: bool = False
 
     def __bool__(self) -> NoReturn:
-        # Otherwise `a and b`, or `1 < a < 3`, would silently ignore a.
+        # Raise an error, because an expression such as `a and b` or `1 < a < 3` would silently drop its first comparison.
         raise TypeError("the cluster evaluates a comparison, so it has no truth value here; pass several as a list")
 
 
@@ -119,7 +130,7 @@ class _Side(Generic[_Operand]):
     def __gt__(self, operand: _Operand) -> Comparison:
         return self._to(">", operand)
 
-    if not TYPE_CHECKING:  # A type checker must still report these two operators as missing.
+    if not TYPE_CHECKING:  # Hidden from type checkers, so that they still flag `<=` and `>=` as unsupported.
 
         def __le__(self, operand: object) -> NoReturn:
             raise TypeError("a comparison has only ==, !=, < and >; write `version <= 1` as `version < 2`")
@@ -131,13 +142,14 @@ class _Side(Generic[_Operand]):
 
 
 class Compare:
-    """The left side of a Comparison, such as `Compare("a").mod_revision == 7`. All numbers of a missing key are 0.
+    """Builds a Comparison, such as `Compare("a").mod_revision == 7`. For a missing key, all numeric attributes are 0.
 
-    The targets are `value`, `version`, `create_revision`, `mod_revision` and `lease`. The operators are `==`, `!=`, `<` and `>`.
+    The attributes are `value`, `version`, `create_revision`, `mod_revision` and `lease`. The operators are `==`, `!=`, `<` and
+    `>`.
 
     **Values are compared byte by byte, and not as numbers**, so `"5" > "19"` is true. `<` and `>` warn if their operand is a
-    number without leading zeros. To check a number, read the key, test the number in Python, and compare the key's
-    `mod_revision` in the transaction.
+    number without leading zeros. To check a number, read the key, test the number in Python, and compare the key's `mod_revision`
+    in the transaction.
     """
 
     def __init__(self, key: str | bytes, is_prefix: bool = False) -> None:
@@ -150,9 +162,10 @@ class Compare:
 
 
 class Put(Struct, frozen=True):
-    """Set a key, and attach it to a lease if one is given. With `ttl_seconds`, the cluster deletes it after this time.
+    """Set a key, and attach it to a lease if one is given. With `ttl_seconds`, the cluster deletes the key after this time.
 
-    With `wants_previous`, the result has the previous record. The method `put` calls this argument `want_previous`.
+    With `wants_previous`, the result includes the previous record. Note that the client's `put` method spells this argument
+    `want_previous`.
     """
 
     key: str | bytes
@@ -163,7 +176,7 @@ class Put(Struct, frozen=True):
 
 
 class Increment(Struct, frozen=True):
-    """Add `by` to the whole number in a key, as `increment` does. The result is a PutDone whose record has the sum."""
+    """Add `by` to the integer in a key, as `increment` does. The result is a PutDone whose record has the sum."""
 
     key: str | bytes
     by: int = 1
@@ -184,7 +197,7 @@ class Delete(Struct, frozen=True):
 
 
 class Get(Struct, frozen=True):
-    """Read the keys selected as for Delete, in their state at this point of the transaction, up to `limit`."""
+    """Read up to `limit` keys, selected as in Delete. The read sees the effects of the transaction's earlier operations."""
 
     start: str | bytes
     end: str | bytes | None = None
@@ -194,7 +207,7 @@ class Get(Struct, frozen=True):
 
 
 class Txn(Struct, frozen=True):
-    """Execute a nested transaction. Its comparisons see the keys before the whole transaction."""
+    """Execute a nested transaction. Its comparisons see the keys as they were before the outermost transaction began."""
 
     compare: Sequence[Comparison] = ()
     then: Sequence[Operation] = ()
@@ -207,8 +220,9 @@ Operation: TypeAlias = Put | Increment | Delete | Get | Txn
 class Fence(Struct, frozen=True):
     """The fencing token of a lock or a leadership. `revision` is higher for each later holder.
 
-    With `holds` in a transaction, the cluster rejects the writes of former holders. For other systems, send `revision` with
-    each request, and let them reject requests with a lower one than they have seen.
+    Add `holds` to the comparisons of a transaction, and the cluster rejects the writes of former holders. To protect another
+    system, send `revision` with each request, and have that system reject any request whose revision is lower than the highest it
+    has seen.
     """
 
     key: bytes
@@ -219,7 +233,7 @@ class Fence(Struct, frozen=True):
         """The comparison that is true while the lock is held."""
         return Comparison(self.key, "create_revision", "=", self.revision)
 
-    if not TYPE_CHECKING:  # A type checker must still report a missing attribute.
+    if not TYPE_CHECKING:  # Hidden from type checkers, so that they still flag unknown attributes.
 
         def __getattr__(self, name: str) -> NoReturn:
             advice = ""

@@ -19,7 +19,11 @@ if TYPE_CHECKING:
 
 
 class _LaterReactor:
-    """The global reactor, imported at its first use. The import installs the default one, and Scrapy, for one, wants another."""
+    """A proxy for the global reactor that imports it on first use.
+
+    Importing `twisted.internet.reactor` installs the default reactor, which would prevent a framework such as Scrapy from
+    installing a different reactor.
+    """
 
     def __getattr__(self, name: str) -> Any:
         from twisted.internet import reactor
@@ -28,7 +32,7 @@ class _LaterReactor:
 
 
 class TwistedClient(Client):
-    """A client for Twisted. Await its methods, or start them at once with `Deferred.fromCoroutine`.
+    """A client for Twisted. Await its methods, or wrap a call in `Deferred.fromCoroutine` to start it immediately.
 
         async with TwistedClient("http://10.0.0.1:11000,10.0.0.2:11000") as client:
             await client.put("greeting", "hello")
@@ -36,8 +40,8 @@ class TwistedClient(Client):
     The arguments are those of `AsyncioClient`. With `http_client`, requests go through your own treq.client.HTTPClient, or
     through treq.testing.StubTreq in tests.
 
-    Set `retryAutomatically = False` on the connection pool of your own agent, or Twisted can send a `DELETE` twice. Such a client
-    sends no batches, and cannot close stale connections after a timeout.
+    If you pass `http_client`, set `retryAutomatically = False` on its agent's connection pool, or Twisted can send a `DELETE`
+    twice. With your own `http_client`, requests are not batched, and stale connections cannot be closed after a timeout.
     """
 
     @old_arguments(agent="http_client", clock="reactor")
@@ -61,6 +65,8 @@ class TwistedClient(Client):
             http_client = HTTPClient(http_client)
         driver = TwistedDriver(reactor, http_client, pool)
         super().__init__(driver, endpoints, **options)
-        if pool is None:  # A stub in a test knows no batches, and its clock may never advance.
+        # Disable batching for a user-supplied HTTP client. It may be a test stub that does not support batches, and whose clock
+        # never advances.
+        if pool is None:
             driver.may_have_stub = True
             self._caller.batches.alone_count = float("inf")

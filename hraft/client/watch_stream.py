@@ -1,7 +1,7 @@
-"""`WatchStream`: the changes of some keys, in order and without gaps, even if connections break.
+"""`WatchStream`: delivers the changes to a set of keys in order and without gaps, even if connections break.
 
-A node sends one JSON object per line: changes, and progress messages when there are none (docs/http-api.md). The watch remembers
-the last revision and resumes from there at the next node.
+A node sends one JSON object per line: a change, or a progress message when there are no changes (docs/http-api.md). The stream
+remembers the last revision that it has received. After a lost connection, it resumes from that revision at the next node.
 """
 
 from __future__ import annotations
@@ -20,22 +20,27 @@ from hraft.client.routing.scope import FORKED, RELEASED, Scope
 from hraft.client.wire.encoding import Pair, query_of, read_message, read_object, read_page
 from hraft.client.wire.messages import Request, Response, error_from, revision_of
 
-#: A watch without any message for this time is broken: the next progress message is ten seconds late.
+#: A watch connection counts as broken after this long without a message. The node's next progress message is then ten seconds
+#: overdue.
 CLIENT_WATCH_SILENCE_SECONDS = limits.WATCH_SILENCE_SECONDS + 10.0
 #: Errors that end a connection, after which the watch resumes at another node.
 _RETRY_CODES = ("too_slow", "stopping")
-#: How long a watch that has not begun may delay its program to learn the present revision.
+#: The timeout for reading the current revision for a watch that has not connected yet. The application waits for this read.
 _MARK_SECONDS = 1.0
-#: The mirrors of a lost node must not all return at once. Each of them connects and reads its keys.
+#: The upper limits of the successive random delays before a mirror's watch reconnects. They prevent a thundering herd: after a
+#: node fails, each of its mirrors has to reconnect and read its keys.
 _SPREAD_SECONDS = (1.0, 4.0, 8.0, 8.0)
 
 
 class DeadlineReached(TimeoutError):
-    """A wait has reached its deadline. The program can have TimeoutErrors of its own, for example from a signal handler."""
+    """Raised when no change has arrived by the deadline.
+
+    It has its own class so that it can be told from the application's own TimeoutErrors, such as one raised by a signal handler.
+    """
 
 
 class WatchStream:
-    """The connections of one watch. It ends with its scope."""
+    """Reads the changes for one watch, and reconnects as needed. Ending its `scope` closes the stream."""
 
     def __init__(
         self, caller: Caller, scope: Scope, query: Sequence[Pair], since: int | None, reconnect_timeout_seconds: float
@@ -43,13 +48,15 @@ class WatchStream:
         self._caller = caller
         self._driver = caller.driver
         self._query = list(query)
-        #: All changes up to this revision were delivered. None before the first connection without `since`.
+        #: The revision up to which all changes have been delivered. Without `since`, it is None until the first connection.
         self.revision = since
-        #: The cluster whose revision that is.
+        #: The id of the cluster to which `revision` refers.
         self.cluster = caller.endpoints.cluster
         self._reconnect_timeout_seconds = reconnect_timeout_seconds
         self.scope = scope
-        #: These ends are errors for the reader, and all others end the iteration. A closed client has no watch to end.
+        #: If the scope ends for one of these reasons, reading raises an error. Any other reason ends the iteration normally.
+        #: `scope.reason` is set here only if the client was already closed, so a watch created on a closed client raises an
+        #: error.
         self._failures = (FORKED, scope.reason)
         #: The revision of the last change that was taken from the connection.
         self.taken_revision = 0
@@ -58,17 +65,20 @@ class WatchStream:
         self._url = ""
         self._buffer = bytearray()
         self._received_at = 0.0
-        #: When the last message arrived that the reader has processed.
+        #: The arrival time of the last message that has been processed.
         self.confirmed_at = float("-inf")
         self.disconnected_since: float | None = None
         self.has_connected = False
-        #: Connections that have ended without a message. A node may accept watches and end them at once.
+        #: The number of connections lost since the last message. It drives the backoff, because a node may accept watches and
+        #: then close them at once.
         self._failures_count = 0
-        #: Not earlier than this, the next connection begins. A reader with short timeouts must not start the pause anew.
+        #: The earliest time for the next connection attempt. It is stored as an absolute time, so that a reader that polls with
+        #: short timeouts does not restart the backoff on each call.
         self._retry_at = float("-inf")
-        #: Where the watch begins if it is used without a block.
+        #: The revision that `mark` has recorded. A watch that is used without a `with` block starts after this revision.
         self.marked_revision: int | None = None
-        #: Awaited before the messages of each connection are read. Its errors end the watch.
+        #: A callback that is awaited after each new connection, before any message is read. If it raises an error, the watch
+        #: fails.
         self.on_connected: Callable[[], Awaitable[None]] | None = None
 
     async def begin(self) -> None:
@@ -76,14 +86,20 @@ class WatchStream:
         if self.revision is None:
             try:
                 await self._read(None, only_start=True)
-            except BaseException:  # Cancelled, for example. `async with` does not call `__aexit__` then.
+            # Close the watch on any exception, including a cancellation: `async with` does not call `__aexit__` if `__aenter__`
+            # fails.
+            except BaseException:
                 self.close()
                 raise
             if self.is_closed:
                 raise Closed("the watch is closed")
 
     async def mark(self) -> None:
-        """Note the present revision, without a connection that nobody may ever read. Errors are left to the first step."""
+        """Record the cluster's current revision as the starting point of a watch that has not connected yet.
+
+        This uses an ordinary read, to avoid opening a watch connection that may never be read. Errors are ignored here; they
+        surface when the application first iterates over the watch.
+        """
         if self.revision is not None or self.marked_revision is not None or self._is_reading or self.is_closed:
             return
         query = [pair for pair in self._query if pair[0] != "prev"]
@@ -92,11 +108,13 @@ class WatchStream:
         deadline = self._caller.deadline(min(_MARK_SECONDS, self._caller.timeouts.deadline_seconds))
         with suppress(ClientError):
             response = await self._caller.call(Request("GET", "/v1/kv", query_of([*query, ("count_only", None)])), deadline)
-            if response.status == 200 and self.marked_revision is None:  # Another write may have followed an earlier mark.
+            # If a concurrent call has recorded a revision meanwhile, keep it. A write may already have followed that revision,
+            # and the watch must not miss the write.
+            if response.status == 200 and self.marked_revision is None:
                 self.marked_revision, self.cluster = read_page(response.body, None).revision, response.cluster
 
     async def _begin_at_mark(self) -> None:
-        """Connect, for the changes after the marked revision if the cluster still has them."""
+        """Connect, starting after the revision that `mark` has recorded. If that is compacted, warn and start from now."""
         self.revision, self.marked_revision = self.marked_revision, None
         try:
             await self._connect()
@@ -105,11 +123,11 @@ class WatchStream:
             self.revision = None
 
     async def next_change(self, deadline: float | None = None) -> Change | None:
-        """Return the next change, or None after `close`. Raises DeadlineReached, on the clock of the driver."""
+        """Return the next change, or None after `close`. Raises DeadlineReached at `deadline`, a time on the driver's clock."""
         return await self._read(deadline)
 
     def close(self) -> None:
-        """Close the connection. A reader that waits for a change gets the end of the iteration."""
+        """Close the stream. If a task is waiting for the next change, its iteration ends normally."""
         self.scope.end(RELEASED)
 
     @property
@@ -119,11 +137,11 @@ class WatchStream:
 
     @property
     def is_behind(self) -> bool:
-        """Whether another message has arrived already."""
+        """Whether a complete, unread message is already in the buffer."""
         return b"\n" in self._buffer
 
     def continue_after(self, parent: WatchStream) -> None:
-        """After a fork, deliver what the watch of the parent process had not delivered."""
+        """In a forked child, continue from the position that the parent process's stream had reached."""
         self.revision, self.cluster, self.marked_revision = parent.revision, parent.cluster, parent.marked_revision
         if parent.is_closed:
             self.close()
@@ -134,14 +152,18 @@ class WatchStream:
             raise RuntimeError("another call already waits for the next change of this watch")
 
     def rewind(self, taken_revision: int) -> None:
-        """After a step that was interrupted at any point, connect again for all that the program has not got."""
+        """Recover from an exception that has interrupted a read at an arbitrary point, so that no change is lost.
+
+        `taken_revision` is the value of `self.taken_revision` before that read. If the read had already taken a change from the
+        connection, the next read reconnects and delivers that change again.
+        """
         self._disconnect()
         if self.taken_revision != taken_revision:
             self.revision, self.taken_revision = self.taken_revision - 1, taken_revision
         self._is_reading = False
 
     async def _read(self, deadline: float | None, only_start: bool = False) -> Change | None:
-        """Return the next change, or None after `close`; with `only_start`, also as soon as `revision` is known."""
+        """Return the next change, or None after `close`. With `only_start`, return as soon as `revision` is known."""
         self.check_idle()
         self._is_reading = True
         try:
@@ -172,7 +194,8 @@ class WatchStream:
             is_silent = error.has_timed_out and (deadline is None or self._driver.seconds() < deadline)
             self._connection_lost(is_silent)
             return None
-        # While this connection was open, the client may have written to a later cluster.
+        # Also disconnect if this connection's cluster may be missing a write of the client. While the connection was open, the
+        # client may have written to a cluster that has replaced the watched cluster.
         if line is None or self._caller.own_writes.missing_in(self.cluster) is not None:
             self._connection_lost()
             return None
@@ -248,7 +271,10 @@ class WatchStream:
         return response.stream
 
     def _warn_of_older_cluster(self, response: Response) -> None:
-        """Log a warning if a related cluster is behind the watch. A mirror, whose watch is in the background, logs its own."""
+        """Log a warning if the watch cannot resume because the node belongs to another cluster, which has older data.
+
+        Background watches are skipped: they belong to mirrors, which log their own warning.
+        """
         if self.scope.is_background or self.cluster in (None, response.cluster):
             return
         revision = revision_of(response)
@@ -257,7 +283,10 @@ class WatchStream:
             self._caller.log.write("warning", text, self.revision, self.cluster, response.url, response.cluster)
 
     async def _spread(self) -> None:
-        """Wait for a random moment, and longer while late timers show that this machine is busy: renewals come first."""
+        """Sleep for a random time before reconnecting, so that mirrors do not all reconnect at once.
+
+        If the sleep ends late, this machine is busy. Then sleep again, and for longer, to leave the CPU to lease renewals.
+        """
         for longest_seconds in _SPREAD_SECONDS:
             began_at, seconds = self._driver.seconds(), longest_seconds * self._driver.random()
             await self.scope.pause(seconds)
@@ -274,7 +303,7 @@ class WatchStream:
 
     def _connection_lost(self, is_silent: bool = False) -> None:
         self._disconnect()
-        if self.scope.reason is not None:  # That says nothing about the node.
+        if self.scope.reason is not None:  # The watch was closed on the client's side, so do not blame the node.
             return
         self._caller.endpoints.failed(self._url, is_silent=is_silent)
         if is_silent:
@@ -287,7 +316,7 @@ class WatchStream:
         self._failures_count += 1
 
     def _leave_silent_node(self, since: float) -> None:
-        """Change to another node unless the watch has received something since that time."""
-        stream = self._stream  # Another thread may reset it.
+        """Close the connection, so that the watch moves to another node, unless data has arrived after the time `since`."""
+        stream = self._stream  # Read the attribute only once: another thread may set it to None.
         if stream is not None and self._received_at <= since:
             stream.close()

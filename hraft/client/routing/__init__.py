@@ -1,1 +1,1 @@
-"""Brings a request to a node that serves it, exactly once: the choice of the node, timeouts, retries and sessions."""
+"""Delivers each request to a node that can serve it: node selection, timeouts, retries and exactly-once writes."""

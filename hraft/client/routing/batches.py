@@ -1,11 +1,11 @@
-"""`Batches`: small requests that begin at the same moment travel together, as one `POST /v1/batch`.
+"""Combines small concurrent requests into one `POST /v1/batch`.
 
-A batch replaces only the transport of one attempt. Each call keeps its deadline, its retries and its Idempotency-Key. No call
-waits for a timer or for an earlier batch, only for the other calls that can run now. A request is never added to a batch that was
-sent, so reads stay linearizable.
+Batching changes only how a single attempt is transported. Each call keeps its own deadline, retries and Idempotency-Key. A call
+never waits for a timer or for an earlier batch; it only yields to the other calls that are ready to run, so that they can join. A
+request is never added to a batch that has already been sent, so reads stay linearizable.
 
-Threads share this without a lock, which a forked child could find held. A request that joins a batch while that is being sent
-gets no response from it, and is sent alone.
+Threads share the batches without a lock, because a forked child could inherit a lock in the held state. If a request races with
+the sending of its batch and joins too late, it gets no response from the batch, and is sent on its own.
 """
 
 from __future__ import annotations
@@ -28,28 +28,33 @@ from hraft.client.routing.scope import Scope
 from hraft.client.wire.messages import Request, Response, problem_document
 from hraft.limits import BATCH_PATHS_BYTES
 
-#: With a larger batch, the client and the nodes wait for each other in turns. Smaller ones overlap.
+#: The maximum number of requests in a batch. With larger batches, the client and the nodes would take turns waiting for each
+#: other. With smaller batches, their work overlaps.
 CLIENT_BATCH_REQUESTS_COUNT = 32
-#: Nodes let larger requests wait for each other, and their batch would wait with them.
+#: The largest request body that is batched. Nodes queue larger requests behind each other, which would delay the whole batch.
 _BODY_BYTES = 1023
-#: The paths of a batch are limited together.
+#: The longest path and query that is batched. Nodes limit the total for a batch, so each request gets an equal share.
 _TARGET_BYTES = BATCH_PATHS_BYTES // CLIENT_BATCH_REQUESTS_COUNT - 1
-#: Up to so many calls at a time travel alone. With threads, gathering a batch costs more.
+#: Requests are not batched while at most this many calls are in progress. The threshold for a blocking client
+#: (`_ALONE_THREADS_COUNT`) is higher, because collecting a batch from threads costs more.
 _ALONE_COUNT, _ALONE_THREADS_COUNT = 2, 3
-#: How long an address gets single requests after it has refused a batch: it may be upgraded, or its proxy changed.
+#: How long batching is disabled for an address that has rejected a batch. Batching is then tried again, because the node may have
+#: been upgraded or its proxy reconfigured.
 _REFUSED_SECONDS = 60.0
-#: How long reads of a key travel alone after its value was too large for a batch, and had to be read twice. If there are so
-#: many of these keys, all reads do.
+#: A value that is too large for a batch response has to be read a second time. Reads of such a key are then not batched for up to
+#: `_LARGE_VALUES_SECONDS`. Once there are `_LARGE_VALUES_COUNT` such keys, no reads are batched for the rest of that time.
 _LARGE_VALUES_SECONDS, _LARGE_VALUES_COUNT = 10.0, 32
-#: A batch that is still open after this time has lost its first call, for example in a fork.
+#: A batch that is still unsent after this time accepts no more requests. The call that should have sent it is gone, for example
+#: because the process has forked.
 _OPEN_SECONDS = 0.5
 _PATHS = ("/v1/kv/", "/v1/increment/", "/v1/txn", "/v1/ttl/")
 
 Exchange: TypeAlias = Callable[[str, Request, float, float, Scope], Awaitable[Response]]
-#: What the requests of a batch have in common: the node, the cluster, what they wait for, their timeout within a factor of
-#: two, and the thread of an event loop.
+#: Only requests with the same `_Kind` share a batch. Its fields are: the node's URL, the target cluster, the request category
+#: (renewal, write or type of read), the binary exponent of the timeout, and the thread id of the event loop (0 in a blocking
+#: client).
 _Kind: TypeAlias = "tuple[str, str | None, str, int, int]"
-#: A request, its longest silence and its longest duration.
+#: A request, the seconds after which its response counts as late, and its total timeout in seconds.
 _Attempt: TypeAlias = tuple[Request, float, float]
 
 
@@ -75,7 +80,7 @@ _decoder = msgspec.json.Decoder(_Responses)
 
 
 def batch_request(requests: Iterable[Request], cluster: str | None) -> Request:
-    """Return the request that carries these."""
+    """Return the `POST /v1/batch` request that contains `requests`."""
     parts = [
         _Part(each.method, f"{each.path}?{each.query}" if each.query else each.path, dict(each.headers), each.body or b"")
         for each in requests
@@ -100,18 +105,21 @@ def read_batch(response: Response, count: int) -> list[Response]:
 class _Batch:
     def __init__(self, opened_at: float) -> None:
         self.opened_at = opened_at
-        #: True from its sender, and False from a call that gives it up. The first one counts.
+        #: Settles the race between sending and abandoning the batch without a lock. The sending task appends True, and a call
+        #: that abandons the batch appends False. The first entry wins.
         self.decisions: list[bool] = []
         self.has_ended = False
         self.waiting: list[Latch] = []
-        #: The requests, and then the responses, by their calls. A call without a response goes alone.
+        #: The request of each call in the batch.
         self.requests: dict[object, _Attempt] = {}
+        #: The response for each call. A call that has no entry when the batch ends sends its request on its own.
         self.responses: dict[object, Response] = {}
-        #: The error of all calls. Until there is a result, it is that of a batch whose task was stopped.
+        #: The error that every call in the batch raises, or None. The initial value applies if the sending task is stopped before
+        #: it has a result.
         self.error: NoResponse | None = ResponseLost("the request was interrupted")
 
     def decide(self, is_sent: bool) -> bool:
-        """Return whether the batch is sent."""
+        """Propose to send or to abandon the batch. The first proposal wins; return True if it was to send."""
         self.decisions.append(is_sent)
         return self.decisions[0]
 
@@ -122,38 +130,51 @@ class _Batch:
 
 
 class Batches:
-    """The batches of one client. `exchange` sends one request to one node."""
+    """Collects the concurrent requests of one client into batches.
+
+    The first call opens a batch, yields so that other calls can join, and then starts a background task that sends the batch. If
+    no other call has joined, the first call sends its request on its own.
+
+    `exchange` is the function that sends one request to one node.
+    """
 
     def __init__(self, scope: Scope, exchange: Exchange, has_login: bool) -> None:
         self._scope = scope
         self._driver = driver = scope.driver
-        #: The refusals by a node that its parts would get, too. Without a login, a proxy may add one on the paths that it knows.
+        #: If a node rejects a batch with one of these statuses, it would also reject each request on its own. 401 is included
+        #: only if the client has credentials. Without them, a proxy may be adding credentials on some paths, but not on the batch
+        #: path.
         self._shared_statuses = (401, 421) if has_login else (421,)
         self._exchange = exchange
-        #: With more calls in progress than this, use `send`.
+        #: The `Caller` uses batching (`send`) only while more calls than this are in progress.
         self.alone_count: float = _ALONE_THREADS_COUNT if driver.is_blocking else _ALONE_COUNT
         self._open: dict[_Kind, _Batch] = {}
-        #: The addresses that have responded to their last batch.
+        #: The addresses whose last batch has succeeded.
         self._proven: set[str] = set()
-        #: Until when one of the others gets no batch; "" stands for all of them.
+        #: For an address that is not in `_proven`: the time until which batching is disabled. The key "" applies to all such
+        #: addresses.
         self._alone_until: dict[str, float] = {}
         self._large_paths: set[str] = set()
         self._large_until = float("-inf")
 
     async def send(self, call: object, url: str, attempt: _Attempt, deadline: float, scope: Scope) -> Response:
-        """Like `exchange`, but together with other requests if that is possible."""
+        """Send a request to the node at `url`, in a batch with other requests if possible, and return its response."""
         (request, silence_seconds, timeout_seconds), began_at = attempt, self._driver.seconds()
-        # A batch may wait twice as long as this call would, and may not pass a proxy. There must be time for another attempt.
+        # Batch the request only if there is time for another attempt afterwards. A batch can take twice as long to time out as
+        # this request alone, and a proxy may block it.
         kind = self._kind(url, request, silence_seconds, began_at) if deadline - began_at > 2 * silence_seconds else None
         if kind is None:
             return await self._exchange(url, *attempt, scope)
         response = await self._together(call, kind, attempt, began_at, deadline, scope)
-        if response is not None and response.url != url:  # It is from the hedge of the batch.
+        # The response came from a duplicate of the batch (a hedge), which was sent to another node.
+        if response is not None and response.url != url:
             late = ResponseLost(response_timeout(self._driver.seconds() - began_at), has_timed_out=True)
             raise Overtaken(late, response, began_at)
         if response is not None and response.status != 413:
             return response
-        is_executed = response is not None and request.is_write  # Only its response did not fit.
+        # Resend the request on its own: the batch has returned either no response for it, or status 413. For a write, 413 means
+        # that it was executed, but that its response was too large for the batch.
+        is_executed = response is not None and request.is_write
         timeout_seconds = max(0.001, began_at + timeout_seconds - self._driver.seconds())
         try:
             response = await self._exchange(url, request, silence_seconds, timeout_seconds, scope)
@@ -164,10 +185,10 @@ class Batches:
         return replace(response, had_unknown_outcome=True) if is_executed else response
 
     def _kind(self, url: str, request: Request, silence_seconds: float, now: float) -> _Kind | None:
-        """Return which requests this one can travel with, or None.
+        """Return the key that selects the batch for a request, or None if the request must not be batched.
 
-        A batch ends with its slowest request. So a read is not with a write, a stale read not with one that needs a leader, and
-        a renewal not with anything else.
+        A batch is as slow as its slowest request, so only similar requests share a batch. Reads are kept apart from writes, stale
+        reads from reads that need the leader, and lease renewals from everything else.
         """
         if url not in self._proven and now < max(self._alone_until.get(url, now), self._alone_until.get("", now)):
             return None
@@ -177,7 +198,8 @@ class Batches:
         elif not path.startswith(_PATHS) or len(body) > _BODY_BYTES or len(path) + len(query) > _TARGET_BYTES:
             return None
         elif request.is_write and request.is_repeatable:
-            # Stored values may not fit into the response, and a session does not keep many large results for a retry.
+            # Do not batch a write that returns stored values. The values may not fit into the batch response, and the client's
+            # session on the cluster does not keep many large results for a retry.
             if "prev" in query or (path == "/v1/txn" and (b'"get"' in body or b'"prev"' in body)):
                 return None
             awaited = "write"
@@ -205,7 +227,8 @@ class Batches:
                 await self._gather(kind, batch)
             if not batch.has_ended:
                 await scope.pause(attempt[1], woken)
-            if not batch.has_ended and batch.decisions:  # Only the sender knows whether the requests have left.
+            # The batch is already being sent, so keep waiting. Only the sending task can tell whether the requests have gone out.
+            if not batch.has_ended and batch.decisions:
                 await scope.pause(deadline - self._driver.seconds(), woken)
         except BaseException:
             batch.requests.pop(call, None)  # If the call was cancelled in time, its request is not sent.
@@ -219,22 +242,22 @@ class Batches:
         return batch.responses.get(call)
 
     async def _gather(self, kind: _Kind, batch: _Batch) -> None:
-        """Let the calls that can run now join a new batch, and send it unless none has joined."""
+        """Yield so that other calls can join a new batch, then send it. If no call has joined, abandon the batch."""
         requests_count = 0
-        # Threads take their steps one after the other, so wait as long as more of them join.
+        # In an event loop, yielding once is enough. Threads run one after another, so keep yielding while the batch grows.
         while requests_count < (requests_count := len(batch.requests)) < CLIENT_BATCH_REQUESTS_COUNT:
             await self._driver.let_others_run()
             if not self._driver.is_blocking:
                 break
         if len(batch.requests) > 1 and self._scope.reason is None:
             with suppress(NoThread):
-                # Not in this call, because its cancellation or its timeout must not affect the others.
+                # Send the batch in its own task, so that cancelling or timing out this call does not affect the other calls.
                 self._driver.start(partial(self._send, kind, batch))
                 return
         self._leave(kind, batch)
 
     def _leave(self, kind: _Kind, batch: _Batch) -> bool:
-        """End a batch without sending it, so that its calls go alone. Return False if it is too late for that."""
+        """Abandon a batch, so that each of its calls sends its own request. Return False if sending has already begun."""
         if batch.decide(is_sent=False):
             return False
         self._close(kind, batch)
@@ -266,7 +289,11 @@ class Batches:
             batch.end()
 
     def _note_failure(self, url: str) -> None:
-        """Unless the last batch to this address has passed, its proxy may drop them, and so may those of the other nodes."""
+        """Record that a batch sent to `url` has failed.
+
+        Unless the previous batch to `url` succeeded, the cause may be a proxy that drops batches. Other nodes may be behind
+        similar proxies, so batching is disabled for a while for all addresses that are not in `_proven`.
+        """
         if url not in self._proven:
             self._alone_until[""] = self._driver.seconds() + _REFUSED_SECONDS
         self._proven.discard(url)
@@ -274,9 +301,13 @@ class Batches:
     async def _responses(self, url: str, cluster: str | None, requests: dict[object, _Attempt]) -> dict[object, Response]:
         parts, silences, durations = zip(*requests.values(), strict=True)
         request, scope = batch_request(parts, cluster), self._scope
-        if parts[0].is_renewal:  # A node serves renewals first, and decides that before it reads a body.
+        # Mark a batch of lease renewals with a header. A node gives renewals priority, and has to recognize them before it reads
+        # the body.
+        if parts[0].is_renewal:
             request = replace(request, headers=(("Priority", "u=0"),), is_renewal=True)
-            scope = scope.child(is_background=True)  # It gets the patience and the hedge of a single renewal.
+            # A background scope gives the batch the same long timeouts and hedging (a duplicate request if it is late) as a
+            # single renewal.
+            scope = scope.child(is_background=True)
         try:
             response = await self._exchange(url, request, max(silences), max(durations), scope)
         except Overtaken as overtaken:
@@ -289,7 +320,9 @@ class Batches:
         self._proven.add(url)
         responses = {}
         for call, part in zip(requests, found, strict=True):
-            if part.status == 401:  # The credentials were revoked during the batch. Sent alone, it gets new ones.
+            # The credentials were revoked during the batch. Omit the response, so that the call resends its request on its own,
+            # which reloads the credentials.
+            if part.status == 401:
                 continue
             if part.status == 413 and not requests[call][0].is_write:
                 self._note_large_value(requests[call][0].path)
@@ -303,7 +336,11 @@ class Batches:
         self._large_paths.add(path)
 
     def _holds_for_each(self, refusal: Response) -> bool:
-        """Return whether each request gets this error. Otherwise nothing was done, and the address does not take batches."""
+        """Return whether an error response to a whole batch should be passed on to each of its requests.
+
+        False means that the address does not accept batches, and that nothing was executed. Batching is then disabled for the
+        address for a while.
+        """
         if refusal.status >= 500 or refusal.status == 408:
             if refusal.cluster is None and "code" not in problem_document(refusal):
                 self._proven.discard(refusal.url)

@@ -1,4 +1,7 @@
-"""Runs the callbacks of the program, `on_lost` and `on_change`. The client never cancels one, and `close` waits for none."""
+"""Runs the application's `on_lost` and `on_change` callbacks.
+
+The client never cancels a callback, and closing the client does not wait for callbacks to finish.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ from hraft.client.routing.scope import Scope
 
 
 def call_back(scope: Scope, callback: Callable[[], object], name: str) -> object:
-    """Call a callback now, and return its result. Log its exception under this name."""
+    """Call a callback and return its result. If it raises an exception, log that under `name` and return None."""
     try:
         with delaying_exit():
             return callback()
@@ -23,18 +26,20 @@ def call_back(scope: Scope, callback: Callable[[], object], name: str) -> object
 
 
 async def finish_callback(scope: Scope, result: Awaitable[object], name: str) -> None:
-    """Await the result of a callback, and log its exception. Call this in a task from `Driver.start_callback`."""
+    """Await the result of an async callback, and log any exception. Run this in a task from `Driver.start_callback`."""
     asyncio = sys.modules.get("asyncio")
     try:
-        # A task that the callback has started may cancel all others, and must not be cancelled through this one.
+        # If the callback has returned a task, shield it. That task may cancel all other tasks, including the one that runs this
+        # function, and the cancellation must not propagate back to it.
         await (asyncio.shield(result) if asyncio is not None and asyncio.isfuture(result) else result)
     except Exception as error:
         log_failure(scope, name, error)
 
 
 def log_failure(scope: Scope, name: str, error: Exception) -> None:
-    """Log the exception that is being handled, unless it only says that the program has closed its client."""
+    """Log the exception being handled. `Closed` is ignored, because it only means that the application closed its client."""
     if not isinstance(error, Closed):
-        import_module("logging")  # Otherwise a program without it would not learn of the error.
-        with suppress(Exception):  # A handler of the log may fail, too.
+        # `EventLog` writes nothing unless `logging` has been imported. Import it, so that this error is always reported.
+        import_module("logging")
+        with suppress(Exception):  # A logging handler can itself raise an exception.
             scope.log.write("exception", "%s has failed", name)

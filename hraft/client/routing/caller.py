@@ -1,7 +1,14 @@
-"""`Caller`: one call with all its attempts. It goes on until there is a final response, or until the deadline.
+"""The client's retry loop: `Caller` tries the nodes until it gets a final response or reaches the deadline.
 
-`endpoints` chooses the node of each attempt, `timeouts` says when its response is late, `probes` whether to wait longer, and
-`outcomes` what the response means.
+A *call* is one operation, such as a put. An *attempt* sends the request of a call to one node. A *round* is one pass over the
+nodes; the call pauses between rounds.
+
+The decisions are made in other modules:
+
+- `endpoints` chooses the node for each attempt.
+- `timeouts` computes when a response is late.
+- `probes` decides whether to keep waiting for a late response.
+- `outcomes` classifies a response as final or as a reason to retry.
 """
 
 from __future__ import annotations
@@ -38,58 +45,70 @@ from hraft.client.wire.encoding import read_cluster
 from hraft.client.wire.messages import Request, Response, error_from, problem_document, revision_of
 from hraft.limits import CLIENT_TIMEOUT_SECONDS
 
-#: With less time left than this, a call that certainly was not executed fails instead of being repeated. If the last attempt ran
-#: out of time, its outcome would be unknown.
+#: A call is not retried with less than this time left, provided that it certainly was not executed. Such a short attempt could
+#: time out, which would turn a clean failure into an unknown outcome.
 CLIENT_LAST_TRY_SECONDS = 1.0
-#: How long a new client waits for an endpoint to find out whether all of them belong to the same cluster.
+#: Before its first write, a client checks that all endpoints belong to the same cluster. This is the timeout for each endpoint
+#: after the first one that responds.
 CLIENT_CLUSTER_CHECK_SECONDS = 0.25
-#: Size of a response: a page of 4 MiB in which every byte is escaped, and some more.
+#: The maximum size of a response. It leaves ample room for a 4 MiB page of keys in which every byte is escaped.
 CLIENT_ANSWER_BYTES = 64 * 1024 * 1024
-#: The errors of a node that could not check the credentials, and so has done nothing.
+#: The error codes with which a node rejects a request without having verified its credentials. The request was not executed.
 _UNCHECKED_LOGINS = ("logins_busy", "too_many_logins")
 _HEADER = "X-Hraft-Cluster"
-#: The errors of a node that has no room for another client.
+#: The error codes of a node that has reached its limit of connections or watches.
 FULL_NODE_CODES = ("too_many_connections", "too_many_watchers")
-#: A member that the leader has heard from within this time still runs at its address.
+#: If the leader's last contact with a member is more recent than this, the member is assumed to be running at its address.
 _CONTACT_SECONDS = 2.0
-#: A client with several endpoints keeps its connections while all fail for up to this time, which is enough for an election.
+#: While all endpoints return errors, a client with several endpoints waits this long before it replaces its connections. The time
+#: is enough for a leader election.
 _RECONNECT_SECONDS = 2.0
-#: If a node has responded within this time, and takes no new connection, it is more likely busy than gone.
+#: A node that has responded within this time, but is slow to accept a new connection, is assumed to be busy and not down.
 _HEARD_SECONDS = 10.0
-#: If responses take longer than the first time, a call in the background waits up to the second one for a free connection.
+#: When responses take longer than `_SLOW_SECONDS`, a background call waits for the existing connection to become free instead of
+#: opening a second connection. It waits for at most `_CONNECTION_WAIT_SECONDS`.
 _SLOW_SECONDS, _CONNECTION_WAIT_SECONDS = 0.3, 8.0
+#: The interval at which a background call checks whether the connection has become free.
 _LOOK_SECONDS = 0.1
-#: A client with more calls in progress than this has several connections.
+#: A client with more concurrent calls than this already has several connections, so a call need not wait for a free connection.
 _FEW_CALLS_COUNT = 6
-#: A cheap read that shows the revision of a cluster. It is linearizable, so a node that lags or is still joining does not report
-#: too low a revision. If the user may not read this prefix, the refusal has the revision of the node.
+#: A cheap request whose response reports the cluster's current revision. The read is linearizable, so a node that lags or is
+#: still joining cannot report too low a revision. If the user may not read this prefix, the error response still carries the
+#: node's revision.
 _REVISION_CHECK = Request("GET", "/v1/kv", "prefix=hraft-revision-check&count_only")
 
 
 class Caller:
-    """Makes calls through a driver."""
+    """Sends a client's requests through a driver, with retries and failover between nodes.
+
+    Each call runs in a `_Call` object. The `Caller` holds the state that all calls of the client share, such as the endpoint
+    order, the measured response times and the credentials.
+    """
 
     def __init__(self, driver: Driver, endpoints: EndpointList, timeouts: Timeouts, credentials: Credentials | None) -> None:
         self.driver = driver
         self.endpoints = endpoints
         self.timeouts = timeouts
         self.log = EventLog(driver.seconds)
-        #: It ends when the client is closed.
+        #: The root scope of the client. Closing the client ends this scope, which cancels all calls.
         self.scope = Scope(driver, self.log)
         self.credentials = credentials
-        #: Why the last attempt of any call has failed or is late, or None after a response. For messages to a waiting user.
+        #: Why the most recent attempt of any call failed or is late, to be shown to a user who is waiting. It is reset to None
+        #: when a call gets its final response.
         self.last_error: str | None = None
-        #: How many attempts of all calls have got no response, or one that made the call try again.
+        #: The total number of attempts that got no response, or a response that was not final.
         self.failed_attempts_count = 0
         #: The node that received the last request.
         self.last_url = ""
-        #: When the oldest call without a result began, or None if there is none, and when it gives up at the latest.
+        #: The start time of the oldest call that is still waiting for its result, or None if no call is waiting.
         self.waiting_since: float | None = None
+        #: The latest time at which the oldest waiting call will time out.
         self.waiting_until = 0.0
         self._has_checked_clusters = len(endpoints) == 1
-        #: When to open new connections, if no node has served a request until then.
+        #: The time at which idle connections are replaced with new ones, unless a node has served a request by then.
         self.reconnect_at = inf
-        #: Until when a second connection is open, because a call in the background has run beside another one.
+        #: The time at which the client's idle second connection closes. A second connection is opened when a background call,
+        #: such as a lease renewal, overlaps another call.
         self.has_spare_until = -inf
         self.response_times = ResponseTimes()
         self.own_writes = OwnWrites()
@@ -104,9 +123,10 @@ class Caller:
         return self.driver.seconds() + (self.timeouts.deadline_seconds if within_seconds is None else within_seconds)
 
     async def call(self, request: Request, deadline: float | None = None, *, scope: Scope | None = None) -> Response:
-        """Make a call, and return the final response, which may be an error.
+        """Send a request, retrying as needed, and return the final response, which may have an error status.
 
-        Raises Unavailable, OutcomeUnknown, and the reason for the end of the scope, by default that of the client.
+        Raises Unavailable or OutcomeUnknown if there is no final response by the deadline. If `scope` (default: the client's root
+        scope) ends first, the error with which it ended is raised.
         """
         call = _Call(self, request, self.deadline() if deadline is None else deadline, scope or self.scope)
         try:
@@ -116,7 +136,10 @@ class Caller:
             self.calls_in_progress.discard(call)
 
     async def call_node(self, url: str, request: Request) -> Response:
-        """Send a read to this node only, once. Raises Unavailable, also if credentials would be sent without TLS."""
+        """Send a read request to the node at `url`, without retries or failover.
+
+        Raises Unavailable if the node does not respond, or if `check_safe` forbids sending credentials to it without TLS.
+        """
         self.check_safe(url)
         seconds = min(self.timeouts.timeout_seconds, self.timeouts.deadline_seconds, LONGEST_WAIT_SECONDS)
         self.waiting_since = self.driver.seconds()
@@ -130,11 +153,15 @@ class Caller:
             self.waiting_since = None
 
     async def check_clusters(self, deadline: float, scope: Scope) -> None:
-        """Before the first write, find out whether all endpoints belong to the same cluster. Raises Refused if they do not.
+        """Check, before the first write, that all endpoints belong to the same cluster. Raises Refused if they do not.
 
-        Otherwise each new client would write to the cluster that it happens to reach first. Endpoints that are down are skipped.
-        If one does not respond in time, the others are not checked, because the network may be slow. Nor are those that
-        the first node lists as its members, which saves a connection to each.
+        Without this check, each new client would write to whichever cluster it happens to reach first.
+
+        The check is best effort:
+
+        - An endpoint that is down is skipped.
+        - If an endpoint times out, the remaining endpoints are not checked, because the network may be slow.
+        - Endpoints that the first node lists as members of its cluster are not contacted, which saves a connection to each.
         """
         if self._has_checked_clusters:
             return
@@ -156,24 +183,32 @@ class Caller:
                 continue
             if response.cluster is None:
                 continue
-            if response.status == 401 and self.credentials is not None:  # The write would count as another wrong login.
+            # Fail now if the credentials are wrong. Sending the write would count as a second failed login.
+            if response.status == 401 and self.credentials is not None:
                 self._has_checked_clusters = False
                 raise error_from(response)
-            # Only these responses are compared: a restore may have replaced the cluster of an earlier read.
+            # Compare the endpoints only with each other, and not with the cluster that served an earlier read: a restore from a
+            # backup may have replaced that cluster since.
             found = [url] if clusters else self._with_members(response)
             clusters.update(dict.fromkeys(found, response.cluster))
             if len(set(clusters.values())) > 1:
                 self._has_checked_clusters = False
                 detail = f"{TWO_CLUSTERS}: {url} does not belong to that of the others; correct the endpoints"
                 raise Refused(detail, "two_clusters")
-            # A client that has read from a related cluster only leaves it after the checks of an ordinary call.
+            # If the client has already read from a related cluster (one that stems from the same data, by a restore), only record
+            # the cluster of each endpoint (`may_use`). Switching clusters (`is_in_cluster`) is left to an ordinary call, which
+            # first checks that the switch is safe.
             is_related = self.endpoints.cluster is not None and has_same_ids(self.endpoints.cluster, response.cluster)
             note_cluster = self.endpoints.may_use if is_related else self.endpoints.is_in_cluster
             for each in found:
                 note_cluster(each, response.cluster)
 
     async def _ask_for_cluster(self, url: str, deadline: float, scope: Scope, is_first: bool) -> Response:
-        """The connection to the first node will serve the calls, so it is worth a wait. The others are not needed again."""
+        """Send a request whose response identifies the cluster of the node at `url`.
+
+        The first node (`is_first`) gets a long timeout, because later calls will reuse its connection. Each other node gets a
+        short timeout, and its connection is closed afterwards.
+        """
         remaining_seconds = max(0.01, deadline - self.driver.seconds())
         if is_first:
             silence_seconds = min(CLIENT_QUICK_ATTEMPT_SECONDS, remaining_seconds / 10)
@@ -185,7 +220,7 @@ class Caller:
         return response
 
     def _with_members(self, response: Response) -> list[str]:
-        """Return the node of a response, and the other endpoints that are running members of its cluster."""
+        """Return the URL that sent this `/v1/cluster` response, and all endpoints that it lists as running members."""
         with suppress(BadResponse):
             running = {
                 self.endpoints.safe_url(member.http_address, response.url)
@@ -193,12 +228,14 @@ class Caller:
                 if member.is_leader
                 or (member.last_contact_seconds is not None and member.last_contact_seconds < _CONTACT_SECONDS)
             }
-            if response.url in running:  # Otherwise the addresses may mean other machines here than there.
+            # Trust the member list only if it contains the URL under which the client reached the node. If it does not, the
+            # listed addresses may refer to different machines on the client's network than on the cluster's network.
+            if response.url in running:
                 return [url for url in self.endpoints.urls if url in running]
         return [response.url]
 
     async def read_members(self, url: str, deadline: float, scope: Scope) -> None:
-        """Read the list of members from a node that has just served a request, if that is due. Errors are ignored."""
+        """Refresh the member list, if a refresh is due, from a node that has just served a request. Errors are ignored."""
         seconds = min(CLIENT_MEMBER_CHECK_SECONDS, (deadline - self.driver.seconds()) / 2)
         if seconds > 0 and self.scope.reason is None and self.endpoints.begin_reading_members():
             with suppress(ClientError):
@@ -208,7 +245,8 @@ class Caller:
                     self.endpoints.members_reported([each.http_address for each in members if each.http_address], url)
 
     async def _discover(self, url: str) -> Response:
-        # The address of a member may have another owner by now. A listed endpoint may be a proxy that needs the login.
+        # Send credentials only to configured endpoints, which may be proxies that require them. An address from the member list
+        # gets none, because it may belong to another program by now.
         credentials = self.credentials if url in self.endpoints.urls else None
         request, seconds = Request("GET", "/v1/discovery"), CLIENT_MEMBER_CHECK_SECONDS
         return await self._exchange(url, request, credentials, seconds, self.driver.seconds() + seconds, self.scope)
@@ -224,17 +262,23 @@ class Caller:
     async def exchange(
         self, url: str, request: Request, silence_seconds: float, timeout_seconds: float, scope: Scope | None = None
     ) -> Response:
-        """Send a request to one node, once, and return the response.
+        """Send a request to one node, without failover, and return the response.
 
-        If the node refuses the credentials, and their file has new ones, the request is sent once more with these.
-        The request fails if nothing arrives for `silence_seconds` while other nodes respond, or after `timeout_seconds` in
-        total. Raises NotSent, ResponseLost, BadResponse, and for a request with a hedge Overtaken.
+        If the node rejects the credentials and the credentials file has changed, the request is resent once with the new
+        credentials.
+
+        The request times out if nothing arrives for `silence_seconds` while other nodes are responsive, or after
+        `timeout_seconds` in total.
+
+        Raises NotSent, ResponseLost or BadResponse. Raises `Overtaken` if the request failed, but a duplicate that was sent in
+        parallel (a hedge, see `hedges.py`) succeeded.
         """
         deadline, credentials, scope = self.driver.seconds() + timeout_seconds, self.credentials, scope or self.scope
         send = self._exchange_with_hedge if scope.is_background and (request.is_renewal or request.is_hedged) else self._exchange
         response = await send(url, request, credentials, min(silence_seconds, timeout_seconds), deadline, scope)
         if response.status > 400 and self.credentials is not None and _refuses_login(response):
-            # Another call may have read the file already, so compare with what this one has sent.
+            # Reload the credentials from their file. A concurrent call may already have updated `self.credentials`, so compare
+            # the reloaded credentials with the ones that this request was sent with.
             renewed = self.credentials = self.credentials._read_again()
             remaining_seconds = deadline - self.driver.seconds()
             if renewed != credentials:
@@ -247,9 +291,12 @@ class Caller:
         self, url: str, request: Request, credentials: Credentials | None, silence_seconds: float, deadline: float, scope: Scope
     ) -> Response:
         async def send_copy(url: str) -> Response:
-            # It may outlast the attempt, because to give it up would cost its connection.
+            # The duplicate request gets the full timeout, and may outlive the original attempt. Cancelling the duplicate would
+            # close its connection.
             seconds = CLIENT_TIMEOUT_SECONDS
-            if request.is_hedged:  # A proxy at that address may change the path, and so the key.
+            # A read has its key in the URL path. Send it through `key_paths`, which prevents a proxy at `url` from changing the
+            # key by normalizing the path.
+            if request.is_hedged:
                 return await self.key_paths.send(url, replace(request, is_hedged=False), seconds, seconds, scope)
             return await self._exchange(url, request, credentials, seconds, self.driver.seconds() + seconds, scope)
 
@@ -286,13 +333,17 @@ class Caller:
         now = self.driver.seconds()
         until = deadline if scope.is_background else self.timeouts.end_of_patience(now, deadline)
         wait = Wait(self.probes, url, now, silence_seconds, until, request, scope.is_background, hedge)
-        # Without patience, a handshake has a short limit of its own.
+        # The driver calls `patience` when the response is late, to ask how much longer to wait. If it is None, the driver limits
+        # the connection handshake with a short timeout of its own.
         patience = wait.more_seconds if now + silence_seconds < until or scope.is_background else None
         if scope.is_background and request.is_streamed and self.probes.has_heard(url, now - _HEARD_SECONDS):
-            # It would need a new connection to any other node, too.
+            # Give a background watch a long timeout if this node has responded recently. Failing over would gain nothing, because
+            # a watch needs a new connection at any other node as well.
             silence_seconds = max(0.001, min(deadline - now, CLIENT_TIMEOUT_SECONDS))
         stream = await self.driver.send(request.method, target, headers, request.body, silence_seconds, scope, patience)
-        silence_seconds = max(silence_seconds, wait.responded())  # A slow node is slow with the body, too.
+        # A node that was slow to send the headers will be slow to send the body, so allow as much time for each piece of the
+        # body.
+        silence_seconds = max(silence_seconds, wait.responded())
         if request.is_streamed and stream.status == 200 and not is_page(stream.headers):
             return Response(url, stream.status, stream.headers, stream=stream)
         pieces, size_bytes = [], 0
@@ -310,33 +361,39 @@ class Caller:
 
 
 class _Call:
-    """One call with all its attempts."""
+    """The state of one call, from its first attempt to its final response or error.
+
+    `run` tries the nodes in rounds, and backs off between rounds. Each attempt yields a `Verdict`: the response is final, the
+    node redirects to the leader, the request was not executed, or its outcome is unknown. The call remembers whether any attempt
+    of a write had an unknown outcome, because it must then fail with OutcomeUnknown in place of Unavailable.
+    """
 
     def __init__(self, caller: Caller, request: Request, deadline: float, scope: Scope) -> None:
         self._caller = caller
         self._driver = caller.driver
-        # In the background, an attempt stays open until the deadline of its scope. That leaves no time for a retry.
+        # Hedge a background read that has a deadline: send a duplicate if the response is late. A background attempt stays open
+        # until the deadline of its scope, so there would be no time left for a retry.
         is_hedged = scope.is_background and scope.deadline < inf and request.method == "GET" and not request.is_streamed
         self._request = replace(request, is_hedged=True) if is_hedged else request
         self._started_at = caller.driver.seconds()
         self._deadline = deadline
         self._scope = scope
-        #: Whether an attempt of this write may have been done.
+        #: Whether the cluster may have executed this write in an attempt that did not get a final response.
         self._has_unknown_outcome = False
         self._rounds_count = 0
         self._uses_shared_connection = False
-        #: The attempts that have timed out: their nodes, and when they began and ended.
+        #: The attempts that have timed out, as (node URL, start time, end time).
         self._silences: list[tuple[str, float, float]] = []
         #: The endpoints that have refused the connection since the last response, with the reasons.
         self._refusals: dict[str, str] = {}
-        #: The addresses whose last response was not from the API.
+        #: The URLs whose last response did not come from hraft, but from a proxy or some other server.
         self._strangers: set[str] = set()
         self._last_error = "nothing was tried"
-        #: The refusal of a node that had no room for another client in the last round.
+        #: The error from a node that was at its connection or watch limit in the last pass over the nodes, if there was one.
         self._refusal_of_full_node: ClientError | None = None
-        #: The clusters that this call has found to lack writes of the client, with the message for each.
+        #: The clusters that this call has found to be missing a write of this client. Maps the cluster id to an error message.
         self._older_clusters: dict[str, str] = {}
-        #: One of these messages, if only such clusters have responded in the last round.
+        #: The error message from `_older_clusters`, if only outdated clusters responded in the last pass over the nodes.
         self._older_cluster_error: str | None = None
         if caller.waiting_since is None:
             caller.waiting_since, caller.waiting_until = self._started_at, deadline
@@ -371,7 +428,8 @@ class _Call:
                     is_in_doubt = self._has_unknown_outcome and not is_result_of_all_attempts(request, response)
                     return replace(response, had_unknown_outcome=True) if is_in_doubt else response
                 caller.failed_attempts_count += 1
-                # A node that redirects on request has not failed, even if the redirect leads nowhere: it can still forward.
+                # A redirect that the client has asked for does not count as a failure of the node. Even if the redirect cannot be
+                # followed, the node can still forward the request to the leader.
                 has_redirected = way.may_redirect and response is not None and response.status in (307, 421)
                 self._attempt_failed(way.url, verdict, has_redirected)
                 if response is not None:
@@ -379,22 +437,26 @@ class _Call:
                     if problem_document(response).get("code") in FULL_NODE_CODES:
                         of_full_node, full_error = response, self._last_error
             self._refusal_of_full_node = None if of_full_node is None else error_from(of_full_node)
-            if full_error:  # It says more than the error of a node that is down.
+            # Prefer to report that a node is at its limit. That is more informative than the error from a node that is down.
+            if full_error:
                 self._last_error = caller.last_error = full_error
             self._note_older_clusters(responses)
             await self._pause(responses, of_full_node)
             ways = Round(caller.endpoints, request.is_write)
 
     async def _wait_for_connection(self) -> bool:
-        """Wait while another call uses the only connection to a slow node: a second one would wait behind all newcomers.
+        """Wait until other calls have finished with the client's only connection, if the node is slow.
 
-        Return whether this call needs a second one after all.
+        Waiting is faster than opening a second connection, which an overloaded node would queue behind all other new connections.
+
+        Return False if the connection is free, and True if this call has to use a second connection.
         """
         caller, calls, times = self._caller, self._caller.calls_in_progress, self._caller.response_times
         if len(calls) > _FEW_CALLS_COUNT:
             return True
         seconds = self._deadline - self._started_at
-        # More than a third of the time only if responses take that long: the other call may never get one.
+        # Wait for at most a third of this call's time, because the call that occupies the connection may never get a response.
+        # Extend the wait, up to half of the time, only if responses usually take that long.
         share_seconds = max(seconds / 3, min(seconds / 2, times.longest_seconds or 0.0))
         until = self._started_at + min(_CONNECTION_WAIT_SECONDS, share_seconds, seconds - 1.5 * (times.mean_seconds or 0.0))
         while (count := sum(call._uses_shared_connection for call in calls.copy())) or self._yields_to_renewal:
@@ -409,12 +471,12 @@ class _Call:
         return not self._request.is_renewal and any(call._request.is_renewal for call in self._caller.calls_in_progress.copy())
 
     async def _read_members(self, response: Response) -> None:
-        """Read them before the call returns, because the node may fail right after it."""
-        if response.status in (401, 403):  # Another request would count as another wrong login.
+        """Refresh the member list before the call returns, because the only known node may fail right afterwards."""
+        if response.status in (401, 403):  # A second request would count as another failed login.
             return
         try:
             await self._caller.read_members(response.url, self._deadline, self._scope)
-        except BaseException:  # Cancelled, for example.
+        except BaseException:  # For example a cancellation. The response will not be returned, so close its stream.
             if response.stream is not None:
                 response.stream.close()
             raise
@@ -422,12 +484,16 @@ class _Call:
     # --- one attempt -----------------------------------------------------------------------------
 
     async def _attempt(self, ways: Round, way: Way) -> tuple[Verdict, Response | None]:
-        """Send the request to one node, and report to the round what became of it."""
+        """Send the request to the node `way.url`, and report the result to `ways`, which picks the next node.
+
+        Return the verdict and the response. The response is None if no valid response arrived.
+        """
         caller, request, sent_at = self._caller, self._request, self._driver.seconds()
         silence_seconds, longest_seconds = self._timeouts(self._deadline - sent_at)
         if request.method != "GET":
-            # The same for all attempts: if another cluster replaces this one meanwhile, ids in the request are not valid there.
-            # It only changes if another call has written to a later cluster meanwhile. That cluster has the same ids.
+            # All attempts of a write name the same target cluster. If an unrelated cluster replaces the target meanwhile, it must
+            # reject the write, because the lease ids and revisions in the request are not valid there. `safe_cluster` changes the
+            # target only if a concurrent call has written to a cluster restored from the same data, where the ids remain valid.
             cluster = caller.own_writes.safe_cluster(request.cluster or caller.endpoints.cluster)
             if cluster != request.cluster:
                 request = self._request = replace(request, cluster=cluster)
@@ -449,7 +515,7 @@ class _Call:
             ways.switch(response.url)
         except NoResponse as error:
             self._has_unknown_outcome |= request.is_write and not isinstance(error, NotSent)
-            self._check_scope()  # Its end says nothing about the node.
+            self._check_scope()  # If the call was cancelled, raise now, so that this does not count as a failure of the node.
             return self._no_response(ways, way.url, error, sent_at), None
         except BadResponse as error:
             self._last_error = f"{way.url}: {error}"
@@ -466,14 +532,17 @@ class _Call:
                 caller.response_times.add(self._driver.seconds() - sent_at)
             if self._silences:
                 self._report_silences(sent_at)
-            if way.may_redirect and response.status < 300:  # Another node would have redirected it.
+            if way.may_redirect and response.status < 300:  # This node is the leader: a follower would have redirected the write.
                 caller.log.leader_is(way.url)
         elif response.stream is not None:
             response.stream.close()
         return verdict, response
 
     def _timeouts(self, remaining_seconds: float) -> tuple[float, float]:
-        """Return the longest silence and the longest duration of the next attempt. Raise the error if there is none."""
+        """Return two timeouts for the next attempt: when its response counts as late, and its maximum duration.
+
+        Raises the call's final error if there is no time for another attempt, or if the scope has ended.
+        """
         caller, request = self._caller, self._request
         self._check_scope()
         if remaining_seconds <= 0 or (self._may_give_up and remaining_seconds < self._last_try_seconds):
@@ -501,31 +570,41 @@ class _Call:
             raise self._deadline_error() if self._has_unknown_outcome else copy(reason)
 
     def _report_silences(self, sent_at: float) -> None:
-        """Tell the watches of silent nodes, unless the successful attempt took long, too: then the whole cluster is slow."""
+        """After a successful attempt, let watches move away from the nodes on which this call has timed out.
+
+        `sent_at` is the start of the successful attempt. If that attempt took at least half as long as a timed-out attempt, the
+        whole cluster is slow, and the watches stay where they are.
+        """
         now = self._driver.seconds()
         for url, began_at, ended_at in self._silences:
             if now - sent_at < (ended_at - began_at) / 2:
                 self._caller.probes.check_watches(url, began_at)
 
     def _no_response(self, ways: Round, url: str, error: NoResponse, sent_at: float) -> Verdict:
+        """Record that an attempt got no response, choose whether to retry the same node, and return the verdict."""
         self._last_error = f"{url}: {error}"
         is_sent = not isinstance(error, NotSent)
         probes = self._caller.probes
         is_reached = probes.has_reached(url, sent_at)
         if self._scope.is_background and not is_sent and (is_reached or probes.has_heard(url, sent_at)):
-            ways.repeat()  # Its open connections work. Elsewhere, all calls would need new ones.
+            # Opening a new connection failed, but the node still responds on its existing connections, so retry the same node.
+            # Failing over would force all calls to open new connections.
+            ways.repeat()
             return Verdict.RETRY
         is_first_loss = is_sent and (self._request.is_renewal or self._request.is_hedged) and not self._silences
         stays = is_first_loss and probes.can_serve(url, sent_at) and not self._has_reached_other(url)
         if stays:
-            # Only the connection was lost. The other nodes have not answered their probes, and would use up the lease's time.
+            # Retry the same node: it has passed a health probe, so only the connection was lost. The other nodes have not
+            # responded to their probes, and trying them would use up the time left on the lease.
             ways.repeat()
         else:
-            # A node that has responded to a probe of this call is more likely waiting for another one.
+            # After a timeout, do not mark the node as unresponsive if it has responded to a health probe during this call. More
+            # likely, it is waiting for another node, such as the leader.
             is_silent = error.has_timed_out and not probes.has_reached(url, self._started_at)
             ways.failed(is_unreachable=not is_sent, is_silent=is_silent)
         if is_sent and not is_reached:
-            # What has ended this connection without notice, such as a balancer or a new network, has ended the others, too.
+            # Close the idle connections to this node. If a load balancer or a network change has silently dropped this request's
+            # connection, it has dropped the idle connections as well.
             self._driver.close_idle_connections(url)
         if error.has_timed_out or stays:
             self._silences.append((url, sent_at, self._driver.seconds()))
@@ -541,13 +620,14 @@ class _Call:
         return any(self._caller.probes.has_reached(other, self._started_at) for other in others)
 
     def _judge(self, ways: Round, response: Response) -> Verdict:
-        """Return what a response means for the call. REDIRECT means that the round goes on with the leader."""
+        """Classify a response, and report the result to `ways`. `Verdict.REDIRECT` means that the leader is tried next."""
         endpoints, request, url = self._caller.endpoints, self._request, response.url
         problem, cluster = problem_document(response) if response.status >= 400 else {}, response.cluster
         if cluster is None and is_from_stranger(response, problem):
             return self._avoid_stranger(ways, response)
         self._refusals.clear()
-        if problem.get("code") == SPLIT_BRAIN:  # The node has paused, so its cluster does not replace that of the client.
+        # The node has stopped serving because of a split brain. Skip it, and do not let the client switch to its cluster.
+        if problem.get("code") == SPLIT_BRAIN:
             return self._avoid_node(ways, response, _describe(response))
         if not endpoints.is_in_cluster(url, cluster):
             return self._avoid_other_cluster(ways, response)
@@ -559,7 +639,9 @@ class _Call:
         verdict = classify(response.status, problem, request.is_write)
         needs_proxy = problem.get("code") == "host_not_allowed" or (response.status == 401 and self._caller.credentials is None)
         if needs_proxy and url not in endpoints.urls:
-            verdict = Verdict.RETRY  # The listed endpoints may be proxies that add the credentials, or change the host.
+            # A node that is not a configured endpoint has rejected the request. Retry, because the configured endpoints may be
+            # proxies that add the credentials or rewrite the Host header.
+            verdict = Verdict.RETRY
         if verdict is Verdict.FINAL:
             ways.served()
             return verdict
@@ -569,12 +651,17 @@ class _Call:
             return verdict
         if ways.redirected(_origin(response.headers.get("location")) or response.headers.get("x-hraft-leader")):
             return verdict
-        if response.status != 421:  # A kept connection may lead to another node than its name does now.
+        # The redirect cannot be followed now. Reconnect, because a host name may have moved to another node since the idle
+        # connections were opened.
+        if response.status != 421:
             self._driver.close_idle_connections()
         return Verdict.RETRY
 
     async def _stays_with_own_cluster(self, response: Response) -> bool:
-        """Return whether a response is from a related cluster, although the cluster of the client may still work."""
+        """Return whether to ignore a response from a related cluster, because the client's own cluster may still work.
+
+        Clusters are related if they stem from the same data, by `hraft restore` or `hraft recover`.
+        """
         caller, endpoints = self._caller, self._caller.endpoints
         if response.cluster is None or endpoints.cluster is None or not has_same_ids(response.cluster, endpoints.cluster):
             return False
@@ -582,18 +669,23 @@ class _Call:
             return False
         try:
             is_lost = await caller.cluster_loss.is_lost(response.url, self._deadline, self._scope)
-        except BaseException:  # Cancelled, for example.
+        except BaseException:  # For example a cancellation. The response will not be returned, so close its stream.
             if response.stream is not None:
                 response.stream.close()
             raise
-        return not is_lost and response.cluster != endpoints.cluster  # Another call may have moved the client meanwhile.
+        # Compare again: a concurrent call may have switched the client to the response's cluster during the wait.
+        return not is_lost and response.cluster != endpoints.cluster
 
     async def _judge_unchecked(
         self, ways: Round, response: Response, cluster: str, silence_seconds: float
     ) -> tuple[Verdict, Response]:
-        """Like `_judge`, for a cluster that may lack writes of the client. Also return the response that the verdict is about.
+        """Classify a response from a cluster that may be missing writes of this client.
 
-        The response only counts if the cluster has reached the revision of the client's last write.
+        If the cluster has reached the revision of the client's last write, the response is passed to `_judge`. If not, the node
+        is skipped.
+
+        Return the verdict and the response that it applies to. That is `response`, unless the additional request for the
+        cluster's revision has failed with 401.
         """
         own_writes, url = self._caller.own_writes, response.url
         if not self._caller.endpoints.may_use(url, cluster):
@@ -610,7 +702,7 @@ class _Call:
         if evidence.cluster != cluster or not _is_served(evidence):
             self._refusals.pop(url, None)
         elif evidence.status == 401 and (evidence is response or verdict is Verdict.RETRY):
-            return Verdict.FINAL, evidence  # Each retry would count as another wrong login.
+            return Verdict.FINAL, evidence  # Do not retry: each retry would count as another failed login.
         elif (revision := revision_of(evidence)) is not None:
             written_revision, written_cluster = missing
             self._last_error = self._older_clusters[cluster] = (
@@ -618,15 +710,18 @@ class _Call:
                 f"made to cluster {written_cluster} at revision {written_revision}; make that cluster available again, or "
                 "restart the program to continue without its writes"
             )
-            # The call ends as early as if this node refused connections. That leaves time for a restart of the right node.
+            # Treat the outdated node like a node that refuses connections. The call then fails early, but still leaves enough
+            # time for a node of the up-to-date cluster to restart.
             self._refusals[url] = self._last_error
         return verdict, response
 
     async def _check_revision(self, response: Response, silence_seconds: float) -> Response:
-        """Let `OwnWrites` check the cluster of a response, and return the response that it has checked last.
+        """Have `OwnWrites` check that the cluster which sent `response` contains the client's last write.
 
-        The revision in the response itself may not be enough: wrong_cluster has none, and a node can lag behind its cluster.
-        Then this asks the node for the revision of its cluster. Raises NoResponse, BadResponse.
+        The revision in `response` may not prove this: a `wrong_cluster` error has no revision, and a node can lag behind its
+        cluster. In that case, a second request reads the cluster's current revision from the node.
+
+        Return the response to the second request if one was sent, and `response` if not. Raises NoResponse, BadResponse.
         """
         caller = self._caller
         if not _is_served(response) or response.status == 401:
@@ -637,7 +732,7 @@ class _Call:
         seconds = max(0.001, min(caller.timeouts.timeout_seconds, self._deadline - self._driver.seconds(), LONGEST_WAIT_SECONDS))
         try:
             evidence = await caller.exchange(response.url, _REVISION_CHECK, silence_seconds, seconds, self._scope)
-        except BaseException:  # Cancelled, for example.
+        except BaseException:  # For example a cancellation. The response will not be returned, so close its stream.
             if response.stream is not None:
                 response.stream.close()
             raise
@@ -649,22 +744,28 @@ class _Call:
         return self._avoid_node(ways, response, f"{TWO_CLUSTERS}: {response.url} does not belong to that of the others")
 
     def _avoid_node(self, ways: Round, response: Response, reason: str, is_silent: bool = False) -> Verdict:
-        """Discard a response, and go on with another endpoint."""
+        """Discard a response, and move on to another node. Return RETRY if the request was not executed, else UNKNOWN."""
         self._last_error = reason
         ways.failed(is_silent=is_silent)
         is_not_done = response.status >= 400 and problem_document(response).get("code") in (WRONG_CLUSTER, SPLIT_BRAIN)
         return Verdict.RETRY if is_not_done else Verdict.UNKNOWN
 
     def _avoid_stranger(self, ways: Round, response: Response) -> Verdict:
-        """Go on with another endpoint after a response that is not from the API. It is final if all endpoints are wrong."""
+        """Handle a response that comes from a proxy or some other server, and not from hraft.
+
+        Normally the call moves on to another endpoint. The response is final only if all endpoints return such responses, and
+        this does not look like a temporary outage.
+        """
         url, endpoints = response.url, self._caller.endpoints
         self._last_error = str(error_from(response))
         self._strangers.add(url)
         self._refusals[url] = self._last_error.removeprefix(f"{url} ")
         ways.failed(is_unreachable=True)
-        # Only a status of 4xx rejects a request. With another one, a proxy may have passed it on.
+        # Only a 4xx status proves that the request was not executed. With any other status, a proxy may have forwarded it.
         is_rejected = response.status >= 400
-        # Where the API has been, a proxy has lost its nodes. But other errors may be its verdict on this one request.
+        # If hraft has responded to this client before, assume that a proxy has temporarily lost its backends, and keep retrying.
+        # The exception is a 4xx status other than 404, with which the proxy may be rejecting this particular request. Calls that
+        # wait out any outage (`refused_seconds` is infinite) retry even then.
         is_outage = endpoints.has_served and (not is_rejected or response.status == 404 or self._scope.refused_seconds == inf)
         if is_outage or not self._strangers.issuperset(endpoints.urls) or endpoints.reaches_members:
             return Verdict.RETRY if is_rejected else Verdict.UNKNOWN
@@ -675,7 +776,7 @@ class _Call:
     # --- between attempts ------------------------------------------------------------------------
 
     def _attempt_failed(self, url: str, verdict: Verdict, has_redirected: bool) -> None:
-        """Report the failure. Raises OutcomeUnknown for a write that must not be sent again."""
+        """Record and log a failed attempt. Raises OutcomeUnknown if a write may have been executed and cannot be retried."""
         caller = self._caller
         caller.last_error = self._last_error
         if verdict is not Verdict.REDIRECT and not has_redirected:
@@ -689,9 +790,10 @@ class _Call:
                 raise self._deadline_error()
 
     def _note_older_clusters(self, responses: list[Response]) -> None:
-        """After a round with these responses, note whether only clusters with older data are left.
+        """Set `_older_cluster_error` if all clusters that responded in this round are missing a write of this client.
 
-        If another cluster responds, even with an error, the call has met an ordinary outage, which needs no restart.
+        That error advises the user to restart the program. It is not set if any other cluster has responded, even with an error,
+        because then the call has only met an ordinary outage.
         """
         clusters = [response.cluster for response in responses if response.cluster is not None]
         self._older_cluster_error = None
@@ -699,7 +801,11 @@ class _Call:
             self._older_cluster_error = self._last_error = self._caller.last_error = self._older_clusters[clusters[0]]
 
     async def _pause(self, responses: list[Response], of_full_node: Response | None) -> None:
-        """Pause after a round with these responses. Raises Unavailable or OutcomeUnknown if the call should not go on."""
+        """Back off after an unsuccessful pass over the nodes. Raises Unavailable or OutcomeUnknown if the call must fail.
+
+        `responses` are the responses of that pass. `of_full_node` is the response of a node that is at its connection or watch
+        limit, if there was one.
+        """
         now, seconds = self._driver.seconds(), self._scope.back_off(self._rounds_count)
         remaining_seconds, wall_seconds = self._deadline - now, self._driver.wall_seconds()
         if of_full_node is not None:
@@ -710,9 +816,11 @@ class _Call:
         elif responses:
             if any(response.status != 429 for response in responses):
                 self._reconnect(now)
-            # A member of a cluster is asked again soon, because an election takes less than the second that it asks for.
+            # Ignore Retry-After if the response names a cluster, and so comes from a cluster member. A member asks for a pause of
+            # one second, but an election takes less than that.
             asked_seconds = min(0.0 if each.cluster else each.retry_after_seconds(wall_seconds) for each in responses)
-            # There must be time for another attempt, and a watch, which may have no deadline, must not sleep for hours.
+            # Cap the Retry-After pause. It must leave time for another attempt, and a watch, which may have no deadline, must not
+            # sleep for hours.
             seconds += min(asked_seconds, remaining_seconds / 2, self._caller.timeouts.deadline_seconds, LONGEST_WAIT_SECONDS)
         self._rounds_count += 1
         if now + seconds >= self._deadline:
@@ -725,7 +833,10 @@ class _Call:
         await self._scope.pause(seconds)
 
     def _reconnect(self, now: float) -> None:
-        """Behind a balancer or a stale name, a kept connection would lead to the same failing node in each round."""
+        """Close the idle connections: at once with a single endpoint, and every `_RECONNECT_SECONDS` with several.
+
+        Behind a load balancer or an outdated DNS name, a reused connection would reach the same failing node on every retry.
+        """
         caller = self._caller
         caller.reconnect_at = min(caller.reconnect_at, now + _RECONNECT_SECONDS)
         if len(caller.endpoints) == 1 or now >= caller.reconnect_at:
@@ -734,7 +845,7 @@ class _Call:
 
     @property
     def _port_advice(self) -> str:
-        """The end of an error message if the port of an endpoint may have been forgotten, and otherwise an empty string."""
+        """A hint to append to an error message if the user may have forgotten an endpoint's port; otherwise empty."""
         endpoints = self._caller.endpoints
         if endpoints.reaches_members or not any(url.endswith(":80") for url in endpoints.urls):
             return ""
@@ -748,12 +859,12 @@ class _Call:
 
     @property
     def _may_give_up(self) -> bool:
-        """Whether a last short attempt is pointless: every node was tried, and no outcome is unknown."""
+        """Whether the call may fail before its deadline: every node has been tried, and no attempt has an unknown outcome."""
         return self._rounds_count > 0 and not self._has_unknown_outcome
 
     @property
     def _last_try_seconds(self) -> float:
-        # Calls with a short deadline need retries as well.
+        # Use at most a tenth of the call's total time, so that a call with a short deadline can still be retried.
         return min(CLIENT_LAST_TRY_SECONDS, (self._deadline - self._started_at) / 10)
 
     def _deadline_error(self) -> ClientError:
@@ -774,7 +885,10 @@ def _describe(response: Response) -> str:
 
 
 def _is_served(response: Response) -> bool:
-    """Return whether a response is a result, a refusal or a redirect, and not the error of a node that cannot serve now."""
+    """Return whether the node has handled the request, with a result, a rejection or a redirect.
+
+    False means that the node was unable to serve the request, for example because it has no leader.
+    """
     problem = problem_document(response) if response.status >= 400 else {}
     return classify(response.status, problem, is_write=False) in (Verdict.FINAL, Verdict.REDIRECT)
 

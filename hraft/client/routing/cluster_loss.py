@@ -1,11 +1,12 @@
-"""`ClusterLoss`: finds out whether the cluster of a client is gone, before the client moves to a related one.
+"""Checks that the client's cluster is really gone before the client switches to a related cluster.
 
-Errors of the own nodes do not show that, because an election causes the same errors as a lost majority. The related cluster may
-be a restore by mistake, which lacks the client's writes although its revision is higher. So the client asks its other nodes
-whether they still have a majority.
+A related cluster stems from the same data, by `hraft restore` or `hraft recover`. It may have been restored by mistake, and then
+it lacks the client's writes although its revision is higher. Errors from the client's own nodes do not prove that their cluster
+is gone, because an election causes the same errors as a lost majority. So the client asks its other nodes whether they still have
+a majority.
 
-The check runs in the background, and always gives each node its full time. A call that ends earlier cannot take a slow node for
-a lost one, and a later call can use the result.
+The check runs in the background, and always gives each node its full timeout. So a call with a short deadline cannot mistake a
+slow node for a lost node, and a later call can use the result.
 """
 
 from __future__ import annotations
@@ -23,21 +24,25 @@ from hraft.client.wire.messages import Response, problem_document
 
 
 class ClusterLoss:
-    """The check of one client. Threads can share it; at worst, two of them start the same check."""
+    """Checks whether a client's cluster is gone. Thread-safe: at worst, two threads start the same check."""
 
     def __init__(self, scope: Scope, endpoints: EndpointList, discover: Callable[[str], Awaitable[Response]]) -> None:
-        """`discover` requests /v1/discovery from an address, and gives up after CLIENT_MEMBER_CHECK_SECONDS."""
+        """`discover(url)` must request /v1/discovery from `url`, with a timeout of CLIENT_MEMBER_CHECK_SECONDS."""
         self._scope = scope
         self._endpoints = endpoints
         self._discover = discover
-        #: The cluster that a check has found to be gone. The caller resets this whenever a node serves a request.
+        #: The id of the cluster that a check has found to be gone. `Caller` resets it whenever a node serves a request.
         self.lost_cluster: str | None = None
-        #: The end of the last check, and the time by which it must have ended.
+        #: Set when the most recent check has finished.
         self._ended: Latch | None = None
+        #: The time by which the most recent check should have finished.
         self._running_until = -inf
 
     async def is_lost(self, other_url: str, deadline: float, scope: Scope) -> bool:
-        """Return whether the cluster of the client is known to be gone. `other_url` belongs to the related cluster."""
+        """Return whether the client's cluster is known to be gone. Start a check if needed, and wait for it until `deadline`.
+
+        `other_url` is the node that has responded from a different cluster. The check skips that node.
+        """
         driver, endpoints, cluster = scope.driver, self._endpoints, self._endpoints.cluster
         urls = [url for url in dict.fromkeys((*endpoints.in_order(), *endpoints.members)) if url != other_url]
         if not urls or self.lost_cluster == cluster:
@@ -64,10 +69,11 @@ class ClusterLoss:
 
 
 def _has_majority(response: Response, cluster: str | None) -> bool:
-    """Return whether a node belongs to this cluster, and reports a leader or a majority that will elect one."""
+    """Return whether a /v1/discovery response comes from `cluster`, and reports a leader or a majority to elect one."""
     claim = problem_document(response).get("claim")
     if response.cluster != cluster or not isinstance(claim, dict):
         return False
-    # Such a node has started with old data, and waits because the other cluster has replaced its own.
+    # A node that is paused and not serving does not count. It has started with old data, and is waiting because another cluster
+    # has replaced its cluster.
     is_waiting = claim.get("is_paused") and not claim.get("is_serving")
     return bool(claim.get("has_leader") or claim.get("has_majority")) and not is_waiting

@@ -1,7 +1,7 @@
-"""Which ids and revisions are valid in which cluster.
+"""Decides whether lease ids, session ids and revisions from one cluster are valid in another.
 
-Each new cluster starts to count its leases, sessions and revisions anew. So writes name the cluster that they are meant for, and
-the nodes of others reject them.
+Every new cluster numbers its leases, sessions and revisions from the start. So each write names its target cluster, and the nodes
+of any other cluster reject the write.
 """
 
 from __future__ import annotations
@@ -9,19 +9,23 @@ from __future__ import annotations
 from hraft.client.wire.messages import IDEMPOTENCY_KEY, Request
 
 TWO_CLUSTERS = "the nodes belong to two clusters"
-#: The code of the error for a request that names another cluster.
+#: The error code with which a node rejects a request that is meant for a different cluster.
 WRONG_CLUSTER = "wrong_cluster"
-#: The code of a node that has paused because of a related cluster, and of the client's error for a cluster with older data.
+#: The error code of a node that has stopped serving because it has found another cluster that stems from the same data. The
+#: client uses the same code when it refuses to use a cluster with outdated data.
 SPLIT_BRAIN = "split_brain"
 
 
 def has_same_ids(cluster: str | None, other: str | None) -> bool:
-    """Return whether ids of one cluster are valid in the other, as after `hraft restore`. None: the cluster is not known."""
+    """Return whether the lease ids, session ids and revisions of one cluster are valid in the other cluster.
+
+    This is the case after `hraft restore`. None stands for an unknown cluster, and matches any cluster.
+    """
     return cluster is None or other is None or cluster[:16] == other[:16]
 
 
 def has_ids(request: Request) -> bool:
-    """Return whether a write contains ids or revisions."""
+    """Return whether a write contains a lease id, a session id or a revision, which tie it to its cluster."""
     if any(name in (IDEMPOTENCY_KEY, "If-Match") for name, _ in request.headers) or "lease=" in request.query:
         return True
     if request.path == "/v1/txn":

@@ -1,8 +1,11 @@
-"""The order in which a call tries the nodes. This module does no I/O.
+"""Decides in which order a call tries the nodes. This module does no I/O.
 
-**What the client remembers only orders the ways. It never removes one.** A `Round` lets each listed endpoint forward the request,
-whatever has happened before, and follows at most one redirect. Only safety excludes an address: a member that has not shown that
-it belongs to this cluster, and HTTP in place of HTTPS.
+*Endpoints* are the URLs that the user has configured. *Members* are further nodes, which the client has discovered from the
+cluster's member list.
+
+**Past failures only change the order. They never exclude an endpoint.** In each `Round` (one pass over the nodes), every endpoint
+gets the chance to forward the request to the leader, and at most one redirect is followed. An address is excluded only for
+safety: if it is a member that has not been verified to belong to this cluster, or if it would downgrade HTTPS to HTTP.
 """
 
 from __future__ import annotations
@@ -19,34 +22,40 @@ from hraft.client.routing.urls import parse_endpoint
 from hraft.errors import BadAddress
 from hraft.net.addresses import check_no_user
 
-#: A client with one endpoint reads the list of members after its first call, and then at most once in this time.
+#: A client with a single endpoint reads the cluster's member list after its first call, and then at most once per this interval.
 CLIENT_MEMBERS_INTERVAL_SECONDS = 60.0
-#: The timeout for that list, and for the check of a member. A member is checked at most once in this time.
+#: The timeout for reading the member list, and for checking that a member belongs to the cluster. It is also the minimum interval
+#: between two checks of the same member.
 CLIENT_MEMBER_CHECK_SECONDS = 1.0
-#: How many members a client keeps.
+#: The maximum number of discovered members that a client keeps for failover.
 CLIENT_MEMBERS_COUNT = 8
-#: How long the client asks for no redirects after one that has failed. The leader's address may only work between nodes.
+#: After a redirect to the leader has failed, the client stops asking for redirects for this long. The leader's address may be
+#: reachable only from the other nodes.
 REDIRECT_PAUSE_SECONDS = 30.0
-#: That time doubles up to this one until a redirect succeeds, because each try can delay a call by seconds.
+#: The redirect pause doubles after each failed redirect, up to this limit, because each failure can delay a call by seconds. A
+#: successful redirect resets the pause.
 _LONGEST_REDIRECT_PAUSE_SECONDS = 3600.0
-#: A second connection, to the leader, is worth its cost for a client that writes so often within this time.
+#: A client starts to write directly to the leader once it makes `FREQUENT_WRITES_COUNT` writes within `_FREQUENT_WRITES_SECONDS`.
+#: For fewer writes, a second connection is not worth its cost.
 FREQUENT_WRITES_COUNT, _FREQUENT_WRITES_SECONDS = 8, 10.0
 
 
 class Way(Struct, frozen=True):
-    """An address, and whether the node there should redirect a write to the leader instead of forwarding it."""
+    """The target of one attempt. With `may_redirect`, the node is asked to redirect a write to the leader, not forward it."""
 
     url: str
     may_redirect: bool = False
 
 
 class EndpointList:
-    """The listed endpoints, and what the client has learned about them, the other members and the leader. Threads can share it.
+    """The configured endpoints, the discovered members and the last known leader, with their recent failures. Thread-safe.
 
-    While a single listed endpoint fails, the other members replace it. Their addresses may only work between nodes, or lead to
-    another program on the client's network. So a member is only used after it has responded with the name of this cluster.
+    If only one endpoint is configured, the client fails over to the other members of the cluster while that endpoint is failing.
+    A member's address may be reachable only from other nodes, or may lead to a different program on the client's network. So a
+    member is used only after it has responded with the id of this cluster.
 
-    `seconds` is the clock. `chance`, in [0, 1), selects the order of the endpoints and members, to spread the clients.
+    `seconds` is the clock. `chance` is a random number in [0, 1) that determines the order of the endpoints and members, so that
+    clients spread over the nodes.
     """
 
     def __init__(self, endpoints: str | Iterable[str], seconds: Callable[[], float], chance: float = 0.0) -> None:
@@ -56,26 +65,29 @@ class EndpointList:
         self.urls = tuple(dict.fromkeys(parse_endpoint(text) for text in named if not isinstance(text, str) or text.strip()))
         if not self.urls:
             raise BadAddress("no endpoint given: write http://host:port, and separate several with commas")
-        #: An application or a proxy serves the API. Nodes only know the addresses of their own ports, which would bypass it.
+        #: Whether an endpoint URL has a path, which means that an application or a proxy serves the API. The client then ignores
+        #: the addresses that nodes report, because those are the nodes' own ports and would bypass the application or proxy.
         self._is_mounted = any(urlsplit(url).path for url in self.urls)
         self._seconds = seconds
         self._chance = chance
         self._order = _shuffled(self.urls, chance)
         self._written_at: deque[float] = deque(maxlen=FREQUENT_WRITES_COUNT)
-        #: The endpoints and members that have not served their last request, the earliest first, and whether each was silent.
+        #: The endpoints and members whose last request failed, oldest failure first. The value is True for a timeout.
         self._failures: dict[str, bool] = {}
-        #: Whether any node has served a request, so that the endpoints are known to be right.
+        #: Whether any node has ever served a request of this client, which proves that the configured endpoints are correct.
         self.has_served = False
         self.leader: str | None = None
         self._redirects_paused_until = float("-inf")
         self._redirect_pause_seconds = REDIRECT_PAUSE_SECONDS
-        #: The cluster of this client as in X-Hraft-Cluster, and where each endpoint was seen last. None: not known yet.
+        #: The id of this client's cluster, as reported in the X-Hraft-Cluster header. None until a node has reported it.
         self.cluster: str | None = None
+        #: The cluster id that each configured endpoint has last reported.
         self._clusters: dict[str, str] = {}
-        #: The other members, and when each is checked again. Threads share this, so it is replaced when members change.
+        #: Maps the URL of each discovered member to the earliest time of its next check. Other threads may be iterating over the
+        #: dict, so it is replaced, and not modified, when members are added or removed.
         self.members: dict[str, float] = {}
         self._members_due_at = float("-inf")
-        #: The members that have passed their check, and have not been unreachable since.
+        #: The members that were verified to belong to this cluster, and have not been unreachable since.
         self._checked: set[str] = set()
 
     def __len__(self) -> int:
@@ -84,7 +96,10 @@ class EndpointList:
     # --- the order -------------------------------------------------------------------------------
 
     def in_order(self) -> tuple[str, ...]:
-        """Return all listed endpoints and checked members. Those that have failed come last, and the silent ones at the end."""
+        """Return the configured endpoints and the verified members, in the order in which to try them.
+
+        Nodes without a failure come first, then nodes whose last request failed, and finally nodes whose last request timed out.
+        """
         urls = self._order
         if self._checked:
             urls += tuple(url for url in self.members if url in self._checked)
@@ -104,11 +119,12 @@ class EndpointList:
         self._order = tuple(sorted(self._order, key=url.__ne__))
 
     def failed(self, url: str, is_unreachable: bool = False, is_silent: bool = False) -> None:
-        """Try the other nodes before this one. `is_silent` means that it did not respond in time."""
+        """Record a failed request, so that other nodes are tried before `url`. `is_silent` means that it timed out."""
         self._failures.pop(url, None)
         if url in self.urls or url in self.members:
             self._failures[url] = is_silent
-        if is_unreachable:  # Another program may get its address.
+        # The member must be verified again before it is used, because another program may take over its address.
+        if is_unreachable:
             self._checked.discard(url)
         if url == self.leader:
             self.leader = None
@@ -116,18 +132,26 @@ class EndpointList:
     # --- the leader ------------------------------------------------------------------------------
 
     def note_write(self) -> bool:
-        """Note that a write begins. Return whether it should look for the leader; a rare one lets any node forward it."""
+        """Record the start of a write, and return whether the write should be sent directly to the leader.
+
+        The result is True if the leader is known, or if the client writes frequently. An occasional write goes to any node, which
+        forwards it.
+        """
         times, now = self._written_at, self._seconds()
         times.append(now)
         return self.leader is not None or (len(times) == times.maxlen and now - times[0] < _FREQUENT_WRITES_SECONDS)
 
     @property
     def follows_leader(self) -> bool:
-        """Whether the first node of a call should redirect a write to the leader instead of forwarding it."""
+        """Whether the client may currently ask a node to redirect a write to the leader instead of forwarding it."""
         return not self._is_mounted and self._seconds() >= self._redirects_paused_until
 
     def safe_url(self, address: str | None, by: str) -> str | None:
-        """Return the URL for an address that the node `by` has reported, unless it is invalid or leads from HTTPS to HTTP."""
+        """Return the URL for an address that the node at the URL `by` has reported, or None if it must not be used.
+
+        It must not be used if it is invalid, if it leads from HTTPS to HTTP, or if it would bypass a proxy or application that
+        serves the API under a path.
+        """
         with suppress(BadAddress):
             url = parse_endpoint(address or "")
             if not self._is_mounted and (url.startswith("https:") or not by.startswith("https:")):
@@ -144,18 +168,20 @@ class EndpointList:
         self._redirects_paused_until, self._redirect_pause_seconds = float("-inf"), REDIRECT_PAUSE_SECONDS
 
     def redirect_failed(self) -> None:
-        """Let the nodes forward writes for a while."""
+        """Stop asking for redirects for a while, so that the nodes forward writes to the leader."""
         self.leader = None
-        if self.follows_leader:  # Calls that were under way together count once.
+        # If redirects are already paused, keep the pause as it is, so that concurrent failures count only once.
+        if self.follows_leader:
             self._redirects_paused_until = self._seconds() + self._redirect_pause_seconds
             self._redirect_pause_seconds = min(2 * self._redirect_pause_seconds, _LONGEST_REDIRECT_PAUSE_SECONDS)
 
     # --- the cluster and its other members -------------------------------------------------------
 
     def is_in_cluster(self, url: str, cluster: str | None) -> bool:
-        """Return whether a node that reports this cluster belongs to the cluster of this client.
+        """Return whether the node at `url`, which reports the id `cluster`, belongs to this client's cluster.
 
-        If that cluster has replaced the one of this client, the client changes to it. Nodes of earlier releases report None.
+        If `cluster` has replaced the client's cluster (see `may_use`), the client switches to it, and the result is True. Nodes
+        of earlier releases report no id (None), and are always accepted.
         """
         if cluster is None:
             return True
@@ -168,10 +194,11 @@ class EndpointList:
         return True
 
     def may_use(self, url: str, cluster: str) -> bool:
-        """Note the cluster of a node, and return whether it is the cluster of this client or has replaced that one.
+        """Record that `url` belongs to `cluster`, and return whether that is the client's cluster or its replacement.
 
-        A cluster counts as replaced if no other endpoint was last seen in it. Nodes that fail do not prevent this if the new
-        cluster was created from the data of the old one: `hraft recover` is for clusters whose other nodes are lost.
+        The client's cluster counts as replaced if no other endpoint was last seen in it. If the new cluster was created from the
+        old cluster's data, failing endpoints are ignored in this test, because `hraft recover` is meant for clusters whose other
+        nodes are lost.
         """
         if url in self.urls:
             self._clusters[url] = cluster
@@ -184,19 +211,19 @@ class EndpointList:
 
     @property
     def are_members_due(self) -> bool:
-        """Whether the caller should read the list of members now."""
+        """Whether it is time to refresh the member list."""
         may_use_members = len(self.urls) == 1 and not self._is_mounted and self.cluster is not None
         return may_use_members and self._seconds() >= self._members_due_at
 
     def begin_reading_members(self) -> bool:
-        """Return `are_members_due`. If they are, they are not due again for a while."""
+        """Return whether it is time to refresh the member list. If so, schedule the next refresh."""
         if not self.are_members_due:
             return False
         self._members_due_at = self._seconds() + CLIENT_MEMBERS_INTERVAL_SECONDS
         return True
 
     def members_reported(self, addresses: Iterable[str], by: str) -> None:
-        """Keep the members that the node `by` has reported."""
+        """Replace the discovered members with the `addresses` that the node at the URL `by` has reported."""
         urls = [url for address in addresses if (url := self.safe_url(address, by)) and url not in self.urls]
         self._keep_members(list(_shuffled(tuple(urls[:CLIENT_MEMBERS_COUNT]), self._chance)))
 
@@ -207,7 +234,10 @@ class EndpointList:
         self._checked.intersection_update(urls)
 
     def begin_checking_members(self, failed_url: str) -> list[str]:
-        """Return the members that the caller should check now. Only a failure of the listed endpoint begins this."""
+        """Return the discovered members that should be verified now, after a request to `failed_url` has failed.
+
+        Only a failure of the configured endpoint triggers these checks. Each returned member is not due again for a while.
+        """
         if failed_url not in self.urls:
             return []
         now, members = self._seconds(), self.members
@@ -216,7 +246,10 @@ class EndpointList:
         return due
 
     def member_checked(self, url: str, cluster: str | None) -> bool:
-        """Note the cluster that a member has reported, or None without a response. Return whether it is that of this client."""
+        """Record the result of checking a member, and return whether the member belongs to this client's cluster.
+
+        `cluster` is the cluster id that the member has reported, or None if it did not respond.
+        """
         if cluster != self.cluster or url not in self.members:
             self._checked.discard(url)
             return False
@@ -226,12 +259,15 @@ class EndpointList:
 
     @property
     def reaches_members(self) -> bool:
-        """Whether another member was reachable when it was last tried."""
+        """Whether at least one discovered member was reachable when it was last tried."""
         return bool(self._checked)
 
 
 def _shuffled(urls: tuple[str, ...], chance: float) -> tuple[str, ...]:
-    """Return one of all orders. With a mere rotation, all clients of a failed node would go to the same other one."""
+    """Return the permutation of `urls` that is selected by `chance`, a random number in [0, 1).
+
+    Rotating the list would not be enough: all clients of a failed node would then fail over to the same next node.
+    """
     rest, order = list(urls), []
     while rest:
         place, chance = divmod(chance * len(rest), 1)
@@ -240,10 +276,14 @@ def _shuffled(urls: tuple[str, ...], chance: float) -> tuple[str, ...]:
 
 
 class Round:
-    """The ways of one call between two pauses. Report what became of each way before you ask for the next one.
+    """One pass of a call over the nodes.
 
-    A write begins at the last known leader. With `may_redirect`, the first node is asked for a redirect, which makes the later
-    calls faster. The order of the other nodes is looked up at each step, so that calls learn from each other.
+    `next` returns the node to try. Report the result with `served`, `failed`, `redirected` or `repeat` before calling `next`
+    again.
+
+    A write starts at the last known leader. With `may_redirect`, the first node is asked to redirect to the leader, so that later
+    writes can go there directly. The order of the remaining nodes is recomputed at each step, so that a call benefits from the
+    failures that concurrent calls have seen.
     """
 
     __slots__ = ("_endpoints", "_next", "_postponed", "_reported", "_tried", "_way")
@@ -253,14 +293,16 @@ class Round:
         url = (is_write and endpoints.leader) or endpoints.in_order()[0]
         self._way = Way(url, may_redirect and endpoints.follows_leader)
         self._next: Way | None = self._way
-        #: The nodes that have had their turn. One that has redirected the request because it was asked to has not.
+        #: The nodes already tried in this round. A node that has redirected at the client's request is removed again, because it
+        #: can still forward the request.
         self._tried: set[str] = set()
-        #: The target of this round's redirect, and whether the other nodes come first.
+        #: The leader's URL from the redirect in this round, or None if there was no redirect.
         self._reported: str | None = None
+        #: Whether the redirect target is tried only after all other nodes.
         self._postponed = False
 
     def next(self) -> Way | None:
-        """Return the next way, or None at the end of the round."""
+        """Return the next node to try, or None at the end of the round."""
         way, self._next = self._next, None
         if way is None:
             last = (self._reported,) if self._postponed and self._reported else ()
@@ -271,29 +313,33 @@ class Round:
         return way
 
     def served(self) -> None:
-        """The node has given a final response."""
+        """Record that the current node has returned a final response."""
         self._endpoints.served(self._way.url)
         if self._is_following:
             self._endpoints.redirect_succeeded(self._way.url)
 
     def failed(self, is_unreachable: bool = False, is_silent: bool = False) -> None:
-        """The node has not served the request. The arguments are those of `EndpointList.failed`."""
+        """Record that the current node has failed to serve the request. The arguments are those of `EndpointList.failed`."""
         self._endpoints.failed(self._way.url, is_unreachable, is_silent)
         if self._is_following:
             self._endpoints.redirect_failed()
 
     def switch(self, url: str) -> None:
-        """A copy of the request has gone to this node. What is reported next is about that."""
+        """Make `url` the current node, because it has responded to a duplicate of the request (a hedge).
+
+        The next call of `served`, `failed` or `redirected` then applies to `url`.
+        """
         self._way = Way(url)
 
     def repeat(self) -> None:
-        """The same way should be tried again."""
+        """Make `next` return the current node again."""
         self._next = self._way
 
     def redirected(self, address: str | None) -> bool:
-        """The node has named the leader, perhaps without an address. Return whether that is the next way.
+        """Record that the current node has redirected to the leader, and return whether the leader will be tried next.
 
-        Nodes with --no-forward do this without being asked.
+        `address` is the leader's address, or None if the response had none. A node that runs with --no-forward redirects even if
+        the client has not asked for it.
         """
         endpoints, way = self._endpoints, self._way
         if way.may_redirect:

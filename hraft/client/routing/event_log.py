@@ -1,4 +1,4 @@
-"""What the clients log under "hraft" with the `logging` of Python: at most one line a minute for each kind of event."""
+"""Client logging, to the standard library logger "hraft". Each kind of event is logged at most once a minute."""
 
 from __future__ import annotations
 
@@ -15,18 +15,19 @@ class EventLog:
 
     def __init__(self, seconds: Callable[[], float]) -> None:
         self._seconds = seconds
-        #: Whether anything is logged. The commands and nodes of hraft have their own messages.
+        #: Whether logging is on. hraft's nodes and most of its commands turn it off, because they print their own messages.
         self.is_enabled = True
         self._logged_at: dict[str, float] = {}
-        #: Why each node has failed since the last response.
+        #: The last error of each node that has failed since a request was last served.
         self._failures: dict[str, str] = {}
         self._failing_since: float | None = None
         self._leader: str | None = None
 
     def write(self, level: str, text: str, *values: object) -> None:
-        """Log any event. Without a configuration of `logging`, as in a new FastAPI service, Python prints warnings to stderr.
+        """Log a message without rate limiting. `level` is the name of a logger method, such as "warning".
 
-        A program that has not imported `logging` does not pay for the import.
+        Nothing is logged unless the application has imported `logging`, which saves short scripts the cost of the import. If
+        `logging` is imported but not configured, as in a new FastAPI service, Python prints warnings to stderr.
         """
         logging = sys.modules.get("logging")
         if logging is not None and self.is_enabled:
@@ -34,7 +35,7 @@ class EventLog:
                 getattr(logging.getLogger("hraft"), level)(text, *values)
 
     def failed(self, url: str, reason: str, urls: Iterable[str]) -> None:
-        """A node did not serve a request. `urls` are the configured endpoints."""
+        """Record that the node at `url` has failed to serve a request. Log a warning if all nodes in `urls` are failing."""
         self._failures[url] = reason
         reasons = [self._failures.get(each, "") for each in urls]
         if all(reasons) and self._is_due("failed"):
@@ -42,7 +43,7 @@ class EventLog:
             self.write("warning", "no node serves requests: %s", "; ".join(reasons))
 
     def responded(self) -> None:
-        """A node has served a request."""
+        """Record that a node has served a request. If an outage was logged, log that it is over."""
         if self._failures:
             self._failures.clear()
             since, self._failing_since = self._failing_since, None
@@ -50,14 +51,14 @@ class EventLog:
                 self.write("info", "nodes serve requests again after %.1f s", self._seconds() - since)
 
     def leader_is(self, url: str) -> None:
-        """This node leads the cluster."""
+        """Record that the node at `url` is the leader, and log a change of leader."""
         if url != self._leader and (self._leader is None or self._is_due("leader")):
             if self._leader is not None:
                 self.write("info", "the leader has changed from %s to %s", self._leader, url)
             self._leader = url
 
     def watch_resumed(self, old_url: str, url: str, revision: int | None) -> None:
-        """A watch has a new connection."""
+        """Log that a watch has reconnected."""
         if self._is_due("watch"):
             self.write(
                 "info", "a watch has lost its connection to %s, and continues after revision %s at %s", old_url, revision, url

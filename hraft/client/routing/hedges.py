@@ -1,7 +1,8 @@
-"""A *hedge* is a copy of a late request, sent while the first attempt stays open. The first success counts.
+"""Hedged requests. A *hedge* is a duplicate of a late request, sent while the original is still pending.
 
-Near the deadline of the attempt, there is no time to find out whether it is slow or lost, and a wrong guess can lose a lease.
-So renewals in the background have hedges, and so has the read that checks the key of a lock between them.
+The first successful response is used. Close to the deadline, there is no time to find out whether the original request is slow or
+lost, and a wrong guess can make a lease expire. So two kinds of requests are hedged: background lease renewals, and the read that
+checks the lock key between renewals.
 """
 
 from __future__ import annotations
@@ -17,7 +18,10 @@ from hraft.client.wire.messages import Response, problem_document
 
 
 class Overtaken(NoResponse):
-    """An attempt has failed with `error`, but its hedge has the `response`, perhaps from another node."""
+    """Raised when a request has failed with `error`, but a duplicate of it (its hedge) has succeeded.
+
+    `response` is the response to the duplicate, possibly from another node. `sent_at` is when the duplicate was sent.
+    """
 
     def __init__(self, error: NoResponse, response: Response, sent_at: float) -> None:
         super().__init__(str(error))
@@ -27,25 +31,26 @@ class Overtaken(NoResponse):
 
 
 class Hedge:
-    """The one copy that an attempt may have."""
+    """A duplicate of a request, which can be sent if the original is late. Each attempt has at most one."""
 
     def __init__(self, scope: Scope, send: Callable[[str], Awaitable[Response]]) -> None:
-        """`send` gets the address of a node."""
+        """`send(url)` must send the duplicate request to the node at `url`."""
         self._scope = scope
         self._send = send
         self._ended: Latch | None = None
         self._sent_at = 0.0
         self.has_failed = False
-        #: Only a success, or a read that has found no key: after an error, the first attempt may still have one.
+        #: The response to the duplicate request, if it is a success or `key_not_found`. Other errors are not stored, because the
+        #: original request may still succeed.
         self.response: Response | None = None
 
     @property
     def has_started(self) -> bool:
-        """Whether the copy was sent."""
+        """Whether the duplicate request has been sent."""
         return self._ended is not None
 
     def start(self, url: str) -> None:
-        """Send the copy in the background."""
+        """Send the duplicate request to `url` in the background."""
         driver = self._scope.driver
         ended, self._sent_at = driver.latch(), driver.seconds()
         with suppress(NoThread):
@@ -53,7 +58,11 @@ class Hedge:
             self._ended = ended
 
     async def take_over(self, error: NoResponse, deadline: float) -> None:
-        """Raise Overtaken if the copy succeeds in time. It is worth the wait, because it is ahead of any retry."""
+        """Wait for the duplicate request after the original has failed with `error`. Raise `Overtaken` if it succeeds.
+
+        Return normally if no duplicate was sent, if it fails, or at `deadline`. Waiting is better than retrying, because the
+        duplicate has a head start.
+        """
         if self._ended is not None:
             await self._scope.pause(deadline - self._scope.driver.seconds(), self._ended)
         if self.response is not None:

@@ -1,8 +1,9 @@
-"""`KeyPaths`: keeps a proxy that tidies paths from turning one key into another, such as `a//b` into `a/b`.
+"""Prevents a proxy that normalizes URL paths from turning one key into another, such as `a//b` into `a/b`.
 
-Before such a key is first sent to an address, a read finds out whether its path arrives unchanged. It asks for the same key,
-padded to one byte more than the limit. A node of any release rejects that without a leader or a permission, unless something has
-shortened the path. If it does not arrive unchanged, the request travels in the body of a batch.
+Before such a key is first sent to an address, a test read checks whether its path arrives unchanged. The test requests the same
+key, padded to one byte more than the maximum key length. A node of any release rejects that key as too long, and needs neither a
+leader nor a permission to do so. If a proxy has shortened the path, the key is no longer too long, and the response differs. In
+that case, the real request is wrapped in a batch request, whose body the proxy does not change.
 """
 
 from __future__ import annotations
@@ -28,15 +29,22 @@ _TIDIED_SEGMENTS = frozenset((b"", b".", b".."))
 
 
 class KeyPaths:
-    """What one client knows about the ways to its nodes. `exchange` sends one request to one node."""
+    """Sends requests so that a proxy cannot change their keys by normalizing the URL path.
+
+    `exchange` is the function that sends one request to one node.
+    """
 
     def __init__(self, exchange: Exchange) -> None:
         self._exchange = exchange
-        #: Addresses, with the shapes that reach them unchanged. Others are tested each time, because a proxy may be corrected.
+        #: The (URL, key shape) pairs for which a test has shown that the path arrives unchanged; see `_shape`. Failed tests are
+        #: not cached, because the proxy may be fixed at any time.
         self._intact: set[tuple[str, Hashable]] = set()
 
     def send(self, url: str, request: Request, silence_seconds: float, seconds: float, scope: Scope) -> Awaitable[Response]:
-        """Like `exchange`, but the request reaches its own key or none. Also raises OutcomeUnknown."""
+        """Send a request to one node, and make sure that a proxy cannot divert it to a different key.
+
+        Raises the errors of `exchange`, and OutcomeUnknown if a write had to be wrapped in a batch and its result was too large.
+        """
         path = request.path
         if ("//" in path or "/%2E" in path or "%00" in path or path[-1:] == "/") and (found := _KEY_PATH.match(path)):
             key = unquote_to_bytes(found[1])
@@ -55,12 +63,14 @@ class KeyPaths:
         test = await exchange(Request("GET", f"/v1/kv/{quoted_key(_padded(key))}", "level=stale"))
         problem = problem_document(test)
         code = problem.get("code")
-        if code == "bad_key" and str(KEY_BYTES) in str(problem.get("detail")):  # It is also the code for an empty key.
+        # The padded key was rejected as too long, so the path has arrived unchanged. The detail must be checked, because
+        # `bad_key` is also the code for an empty key.
+        if code == "bad_key" and str(KEY_BYTES) in str(problem.get("detail")):
             self._intact.add((url, _shape(key)))
             return await exchange(request)
         is_changed = code in ("key_not_found", "bad_key", "forbidden") or (code == "not_found" and b".." in key.split(b"/"))
         if not is_changed and test.status >= 400 and not is_from_stranger(test, problem):
-            return test  # A wrong login or an outage, which the request would meet, too.
+            return test  # A failed login or an outage. The real request would get the same error.
 
         batch = batch_request([request], request.cluster)
         if len(batch.body or b"") > BATCH_BYTES:
@@ -79,7 +89,11 @@ class KeyPaths:
 
 
 def _shape(key: bytes) -> tuple[Hashable, ...]:
-    """Return what a proxy may change or refuse: segments, a last slash, zero bytes, and steps above the path of all keys."""
+    """Return the features of a key that a proxy may normalize or reject. Keys with equal features share one test.
+
+    The features are: which of the path segments "", "." and ".." occur, a trailing slash, NUL bytes, and the number of ".." steps
+    that lead above the root of the key space.
+    """
     segments = _TIDIED_SEGMENTS.intersection(key.removesuffix(b"/").split(b"/"))
     steps_count = normpath(key.lstrip(b"/")).split(b"/").count(b"..") if b".." in segments else 0
     return segments, key.endswith(b"/"), b"\0" in key, steps_count
@@ -95,6 +109,10 @@ def _explanation(url: str, key: bytes, obstacle: str) -> str:
 
 
 def _refusal(url: str, key: bytes, obstacle: str) -> Response:
-    """As a response, it leaves the outcome of an earlier attempt in doubt, like any other refusal."""
+    """Build a `bad_key` error response for a key that cannot be sent through the proxy at `url`.
+
+    This is a response and not an exception, so that the retry loop treats it like any other rejection: if an earlier attempt of
+    the write had an unknown outcome, the outcome stays unknown.
+    """
     problem = {"code": "bad_key", "detail": _explanation(url, key, obstacle), "outcome": "not done"}
     return Response(url, 400, body=msgspec.json.encode(problem))

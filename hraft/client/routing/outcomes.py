@@ -1,8 +1,9 @@
-"""What a response says about a write: done, not done, or unknown. This module does no I/O.
+"""Classifies responses: was a write executed, not executed, or is its outcome unknown? This module does no I/O.
 
-An attempt has an unknown outcome if no response arrives, or if the problem document says so. Such a write is only sent again if
-that is harmless. **After that, only a response that came through the session is certain.** Any other refusal is about the retry,
-and says nothing about the earlier attempt.
+The outcome of an attempt is unknown if no response arrives, or if the error response (the problem document) reports it as
+unknown. Such a write is retried only if a retry is harmless. **After an unknown outcome, only a response that has passed through
+the client's session is conclusive**, because the session deduplicates the attempts. Any other rejection applies only to the
+retry, and the earlier attempt may still have been executed.
 """
 
 from __future__ import annotations
@@ -20,17 +21,18 @@ T = TypeVar("T")
 class Verdict(Enum):
     """What a response means for the call."""
 
-    #: The response of the cluster.
+    #: The response is the result of the call, whether it is a success or an error.
     FINAL = auto()
     #: Another node is the leader. The response may have its address.
     REDIRECT = auto()
-    #: Not done. A retry may succeed.
+    #: The request was not executed. A retry may succeed.
     RETRY = auto()
-    #: Possibly done. A write without an Idempotency-Key must not be retried.
+    #: The request may have been executed. A write without an Idempotency-Key must not be retried.
     UNKNOWN = auto()
 
 
-#: The errors that the store itself gives as the result of a write. A session keeps them, and returns them for each retry.
+#: The error codes that result from applying a write to the store. The cluster records such an error in the client's session, and
+#: returns it again for each retry of the write.
 _RESULTS_OF_THE_STORE = frozenset(
     {"condition_failed", "key_not_found", "lease_not_found", "not_a_number"}
     | {"result_too_large", "too_many_keys", "too_many_leases"}
@@ -60,17 +62,18 @@ def is_result_of_all_attempts(request: Request, response: Response) -> bool:
 
 
 def is_from_stranger(response: Response, problem: dict[str, Any]) -> bool:
-    """Return whether a response that would end a call is not from the API, but from a proxy or another kind of port."""
+    """Return whether an otherwise final response comes from a proxy or some other server, and not from the hraft API."""
     if response.cluster is not None or "code" in problem or response.stream is not None:
         return False
     if classify(response.status, problem, is_write=True) is not Verdict.FINAL:
         return False
-    # Nodes of earlier releases, and some proxies, omit the cluster.
+    # A missing cluster header is not enough evidence: nodes of earlier releases do not send it, and some proxies strip it. So a
+    # successful response is accepted unless it is HTML.
     return response.status >= 300 or is_page(response.headers)
 
 
 def is_page(headers: Mapping[str, str]) -> bool:
-    """Return whether a response is a page for people, such as a proxy shows during maintenance."""
+    """Return whether a response is an HTML page, such as a proxy's maintenance page."""
     return headers.get("content-type", "").startswith("text/html")
 
 
@@ -83,10 +86,15 @@ def decode_write(response: Response, read: Callable[[bytes], T]) -> T:
 
 
 def decode_key_write(response: Response, read: Callable[[bytes, bytes], T], key: bytes) -> T:
-    """Decode the response to a write of one key. Raises its error, or OutcomeUnknown if it is about another key."""
+    """Decode the response to a single-key write with `read`.
+
+    An error response is raised as its exception. Raises OutcomeUnknown if the response cannot be decoded, or refers to a
+    different key.
+    """
     try:
         return read(check_success(response, key).body, key)
     except BadResponse as error:
-        if response.status >= 300 and "code" not in problem_document(response):  # It has not reached the API.
+        # The error is not from hraft, so the write did not reach a node.
+        if response.status >= 300 and "code" not in problem_document(response):
             raise
         raise OutcomeUnknown(str(error)) from error

@@ -1,11 +1,12 @@
-"""`OwnWrites`: keeps a client from using a cluster that lacks its own writes. This module does no I/O.
+"""Prevents a client from using a cluster that is missing the client's own writes. This module does no I/O.
 
-Clusters are *related* if they come from the same data, by `hraft restore` or `hraft recover`. Such a cluster starts at a much
-higher revision than the original one. So if a related cluster is below the revision of the client's last write, it has older
-data: for example, it consists of lost machines that have returned after a recovery.
+Clusters are *related* if they stem from the same data, by `hraft restore` or `hraft recover`. A restored or recovered cluster
+starts at a much higher revision than the original cluster. So if a related cluster's revision is below that of the client's last
+write, the cluster has outdated data. For example, it may consist of machines that were believed lost, and have come back after a
+recovery.
 
-Only a call that has changed keys counts as a write. Otherwise, one read of a restore that was started by mistake would lock the
-client out of the original cluster.
+Only a call that has changed keys counts as a write. If reads counted, a single read from a cluster that was restored by mistake
+would lock the client out of the original cluster.
 """
 
 from __future__ import annotations
@@ -15,21 +16,26 @@ import re
 from hraft.client.routing.clusters import has_same_ids
 from hraft.client.wire.messages import Request, Response, revision_of
 
-#: A successful write to one of these paths has always changed a key.
+#: A successful write to a path with one of these prefixes always changes a key.
 _KEY_PATHS = ("/v1/kv/", "/v1/increment/")
-#: Finds a change in the result of a transaction, a range deletion or a revocation. It cannot match within a key or a value,
-#: because JSON escapes the quotes in strings.
+#: Matches the response to a transaction, range deletion or lease revocation if it has changed a key. The pattern cannot match
+#: inside a key or a value, because JSON escapes the quotes in strings.
 _CHANGE = re.compile(rb'"(?:put|increment)"\s*:|"deleted"\s*:\s*[1-9]')
 
 
 class OwnWrites:
-    """The last acknowledged write of a client. Threads share this without a lock, which a signal handler could find held."""
+    """Tracks a client's last acknowledged write, to detect clusters that are missing it.
+
+    Threads share this object without a lock, because a signal handler that calls the client could deadlock on a lock.
+    """
 
     def __init__(self) -> None:
-        #: The revision and the cluster of the last write, for each group of related clusters. A thread adds its write before it
-        #: removes the earlier ones. With a single variable, a slow thread could overwrite a later write with its own.
+        #: The (revision, cluster id) of the last write, for each group of clusters that stem from the same data. A thread adds
+        #: its write to the set, and then removes all but the newest write. With a plain variable, a slow thread could overwrite a
+        #: newer write with its own.
         self._writes: set[tuple[int, str]] = set()
-        #: The last other cluster that has passed the check, and the revision that it had then.
+        #: The (cluster id, revision) that `check` has most recently accepted. The client may use that cluster, although its last
+        #: write went to a different one.
         self._checked = ("", 0)
 
     def record(self, request: Request, response: Response) -> None:
@@ -43,7 +49,7 @@ class OwnWrites:
             self._writes.difference_update(sorted(related)[:-1])
 
     def missing_in(self, cluster: str | None) -> tuple[int, str] | None:
-        """Return the revision and the cluster of a write that this cluster may lack. None means that the client can use it."""
+        """Return the (revision, cluster id) of a write that `cluster` may be missing, or None if `cluster` is safe to use."""
         if cluster is None:  # Nodes of early releases report no cluster.
             return None
         checked_cluster, checked_revision = self._checked
@@ -54,18 +60,20 @@ class OwnWrites:
         return None
 
     def check(self, response: Response) -> None:
-        """Allow the cluster of a response if the response shows that it has reached the revision of the last write."""
+        """Mark the cluster that sent `response` as safe to use, if its revision has reached that of the client's last write."""
         cluster, revision = response.cluster, revision_of(response)
         missing = self.missing_in(cluster)
         if missing is not None and cluster is not None and revision is not None and revision >= missing[0]:
             self._checked = (cluster, revision)
 
     def safe_cluster(self, cluster: str | None) -> str | None:
-        """Return the cluster that a request should name, so that no cluster executes the request before it has been checked.
+        """Return the cluster id to put into a write request. Only that cluster will execute the write.
 
-        That is `cluster` if the client can use it, and otherwise the cluster of the last write.
+        The result is `cluster` if it is safe to use. If `cluster` may be missing the client's last write, the result is the
+        cluster of that write, so that `cluster` rejects the request until it has passed `check`.
         """
         write = self.missing_in(cluster)
-        if cluster is None:  # After a fork, the client has the writes of its parent, but has not reached a node yet.
+        # After a fork, the client has inherited the parent's write history, but has no cluster id until it reaches a node.
+        if cluster is None:
             write = max(self._writes.copy(), default=None)
         return cluster if write is None else write[1]

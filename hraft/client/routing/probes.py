@@ -1,10 +1,12 @@
-"""Tells a slow node from a silent one, so that retries do not add to an overload.
+"""Distinguishes a slow node from an unresponsive node, so that retries do not add to an overload.
 
-An attempt whose response is late stays open. Meanwhile a *probe* asks another node a question that costs it nearly nothing. The
-attempt is only given up if that node responds first, although it was asked later. If all nodes are slow, nothing is closed or
-repeated. Calls share their probes, and the next attempt uses the connection of the probe.
+When a response is late, the attempt stays open, and the client sends a *probe*, a very cheap health check, to another node. The
+attempt is abandoned only if the probed node responds first, although the probe was sent later. If all nodes are slow, no
+connection is closed and no request is retried. Concurrent calls share their probes, and the next attempt reuses the probe's
+connection.
 
-That connection is a cost, too. So after signs of an overload, the first probe comes after half of the attempt's time.
+Opening a connection for a probe also puts load on a node. So after signs of an overload, the first probe is delayed until half of
+the attempt's time has passed.
 """
 
 from __future__ import annotations
@@ -24,26 +26,30 @@ from hraft.client.wire.messages import Request
 
 ANONYMOUS = {"User-Agent": "hraft-client"}
 PROBE_PATH = "/readyz/quorum"
-#: With the lowest priority, a full node refuses a probe, as it would refuse the call.
+#: Probes have the lowest priority, so that a node at its connection limit rejects a probe just as it would reject the call.
 _PROBE_HEADERS = {**ANONYMOUS, "Priority": "u=7"}
-#: Probes of one attempt, without refused ones. Behind a balancer, the first ones may reach the silent node, too.
+#: The maximum number of probes for one attempt, not counting refused probes. Several are needed because, behind a load balancer,
+#: the first probes may reach the same unresponsive node as the attempt.
 _PROBES_COUNT = 3
-#: For so long, a probe without a response also stands for later attempts.
+#: A probe that is still waiting for its response is shared with later attempts for this long, instead of sending a new probe.
 _SHARED_SECONDS = 3.0
-#: An attempt gets this much more time if the other node cannot serve either. Perhaps both wait for an election.
+#: If the probed node responds that it is not ready, the late attempt gets this much extra time before it is abandoned. Both nodes
+#: may be waiting for the same election.
 _NOT_READY_SECONDS = 0.5
-#: A probe that takes longer than this shows an overload.
+#: A probe that takes longer than this is a sign that the nodes are overloaded.
 _SLOW_SECONDS = 0.5
 #: How long the client expects an overload to last.
 _OVERLOAD_SECONDS = 30.0
-#: The watches of a node end when it has not responded for so long, although another one has.
+#: Watches move away from a node that has not responded for this long, provided that another node has responded.
 _WATCH_SECONDS = 3.0
-#: A timer that is later than this shows that the program itself is busy. Then it causes the delay, because a request on a
-#: new connection needs so many turns of its event loop.
+#: If a timer fires more than `BUSY_SECONDS` late, the client's own process is busy, and is itself the likely cause of a late
+#: response. A probe is then postponed by `_LAGS_COUNT` times the timer's lag, because a request on a new connection needs that
+#: many event loop iterations.
 BUSY_SECONDS, _LAGS_COUNT = 0.1, 8
-#: The intervals at which an attempt looks at its probes.
+#: The shortest and the longest interval at which a late attempt polls the results of its probes.
 _FIRST_LOOK_SECONDS, _LAST_LOOK_SECONDS = 0.02, 0.5
-#: A renewal looks again after at most this share of its remaining time, which its hedge may need.
+#: For a hedged request, such as a lease renewal, the polling interval is at most this fraction of the remaining time. A longer
+#: interval could leave too little time to send the duplicate request.
 _LOOK_SHARE = 0.07
 
 
@@ -52,49 +58,58 @@ class _Probe:
         self.url = url
         self.began_at = began_at
         self.has_ended = self.is_refused = self.is_slow = self.is_full = False
-        #: After a response: from when on it shows that this way is better than that of an earlier attempt.
+        #: The time from which a late attempt should be abandoned in favour of the probed node. Infinite until that node has
+        #: responded without refusing the probe.
         self.wins_at = inf
-        #: How long it has taken, if its node can serve requests.
+        #: The probe's response time if the probed node is ready to serve requests, and otherwise infinite.
         self.served_seconds = inf
 
 
 class Probes:
-    """The requests with which one client finds out which nodes respond. They have no credentials."""
+    """Sends a client's health probes, and tracks which nodes respond. Probes carry no credentials."""
 
     def __init__(self, scope: Scope, endpoints: EndpointList, on_late: Callable[[str, float], None]) -> None:
-        """`on_late` gets the address and the duration of each attempt whose response is late."""
+        """`on_late(url, seconds)` is called for each attempt whose response has not arrived from `url` after `seconds`."""
         self.on_late = on_late
         self.scope = scope
         self.endpoints = endpoints
         self._driver = scope.driver
         self._latest: dict[str, _Probe] = {}
-        #: When each address has last responded to an attempt.
+        #: When each address has last responded to a regular request, as opposed to a probe.
         self.heard_at: dict[str, float] = {}
-        #: When each address has last responded over a connection that later requests can use. A watch has its own connection.
+        #: When each address has last responded over a reusable connection. Watches do not count, because each watch has a
+        #: connection of its own.
         self.connection_kept_at: dict[str, float] = {}
         self._checked_at: dict[str, float] = {}
         self.overloaded_until = -inf
-        #: For each watch: its node, and what to call with the time since when that node is silent.
+        #: Maps each connected watch to its node's URL and a callback that moves the watch away from that node. The callback takes
+        #: the time since which the node has been unresponsive.
         self.watches: dict[object, tuple[str, Callable[[float], object]]] = {}
 
     def has_heard(self, url: str, since: float) -> bool:
-        """Return whether this address has responded to an attempt after that time."""
+        """Return whether `url` has responded to a regular request after the time `since`."""
         return self.heard_at.get(url, -inf) > since
 
     def has_reached(self, url: str, since: float) -> bool:
-        """Return whether this address has responded to a probe that began after that time."""
+        """Return whether `url` has responded to a probe that was sent at or after the time `since`."""
         probe = self._latest.get(url)
         return probe is not None and probe.began_at >= since and probe.wins_at < inf
 
     def can_serve(self, url: str, since: float) -> bool:
-        """Like `has_reached`, but the response must also say that the node has a quorum."""
+        """Return whether `url` has responded to a probe sent at or after `since`, and has reported that it has a quorum."""
         return self.has_reached(url, since) and self._latest[url].served_seconds < inf
 
     def probe(self, url: str, since: float, known: list[_Probe], is_fresh: bool, lost_until: float = -inf) -> _Probe:
-        """Return a probe that is recent or began after `since`, and is not among the known ones. Raises NoThread.
+        """Return a probe of `url`: the most recent one if it can be shared, or else a newly started one. Raises NoThread.
 
-        With `is_fresh`, it has a new connection: what has ended one without notice, such as a firewall, may have ended all.
-        A probe without a response is not shared if it began before `lost_until`.
+        A probe is not shared in these cases:
+
+        - It is in `known`, the probes that the calling attempt already has.
+        - It has finished, and began before `since`.
+        - It is still pending, and began before `lost_until` or more than `_SHARED_SECONDS` ago.
+
+        With `is_fresh`, a new probe uses a new connection. A firewall or the like that has silently dropped one connection may
+        have dropped all of them.
         """
         now, probe = self._driver.seconds(), self._latest.get(url)
         lost_until = max(lost_until, now - _SHARED_SECONDS)
@@ -110,7 +125,7 @@ class Probes:
         try:
             stream = await self._driver.send("GET", probe.url + PROBE_PATH, _PROBE_HEADERS, None, seconds, self.scope)
             try:
-                if await stream.read(seconds):  # Only a connection whose response was read to its end is kept.
+                if await stream.read(seconds):  # Read the body to its end, so that the connection can be reused.
                     await stream.read(seconds)
             finally:
                 stream.close()
@@ -120,7 +135,8 @@ class Probes:
                 probe.is_slow, self.overloaded_until = True, now + _OVERLOAD_SECONDS
             if probe.is_full or probe.is_refused:
                 return
-            # Among nodes that are all slow, one can be faster by chance. So the attempt gets the time of the probe once more.
+            # Before the late attempt is abandoned, give it as much extra time as the probe has taken. If all nodes are slow, the
+            # probed node may have been faster only by chance.
             probe.wins_at = now + (now - probe.began_at) + (_NOT_READY_SECONDS if stream.status >= 500 else 0.0)
             if stream.status < 500:
                 probe.served_seconds = now - probe.began_at
@@ -130,12 +146,16 @@ class Probes:
             probe.has_ended = True
 
     def check_watches(self, url: str, since: float) -> None:
-        """Let the watches of a node go elsewhere, unless it is only slow. A request has had no response from it `since` then."""
+        """Move the watches away from the node at `url`, unless a probe shows that the node is merely slow.
+
+        Call this when a request that was sent to the node at the time `since` has timed out. The check runs in the background.
+        """
 
         async def check() -> None:
             if (seconds := since + _WATCH_SECONDS - probe.began_at) > 0 and not is_reached:
                 await self._send(probe, seconds)
-            # After a quick response, the old connections may have ended without notice, and new ones do no harm.
+            # The watches stay only if the probe got a slow response. They reconnect even if the node responded quickly, because
+            # their connections may have been dropped silently, and new connections do a fast node no harm.
             for watched_url, leave in () if probe.is_slow else self.watches.copy().values():
                 if watched_url == url:
                     leave(since)
@@ -148,14 +168,17 @@ class Probes:
                 self._driver.start(check)
 
     def check_members(self, failed_url: str) -> None:
-        """Look for a member to replace the endpoint. This runs in the background, so unreachable members delay no call."""
+        """Check which other cluster members can replace the failed endpoint.
+
+        The checks run in the background, so that unreachable members do not delay any call.
+        """
         if self.scope.reason is None:
             for url in self.endpoints.begin_checking_members(failed_url):
                 with suppress(NoThread):
                     self._driver.start(partial(self._check_member, url))
 
     async def _check_member(self, url: str) -> None:
-        """Request the name of a member's cluster."""
+        """Request the cluster id from the member at `url`, and record whether the member belongs to the client's cluster."""
         cluster, reason, endpoints = None, "it does not belong to this cluster", self.endpoints
         try:
             stream = await self._driver.send("GET", f"{url}/livez", ANONYMOUS, None, CLIENT_MEMBER_CHECK_SECONDS, self.scope)
@@ -167,12 +190,17 @@ class Probes:
             self.log_failure(url, f"{url}: {reason}")
 
     def log_failure(self, url: str, reason: str) -> None:
-        """Note why a node did not serve a request. There is a warning if none does."""
+        """Record why a node has failed to serve a request. A warning is logged if all nodes are failing."""
         self.scope.log.failed(url, reason, (*self.endpoints.urls, *self.endpoints.members))
 
 
 class Wait:
-    """The wait of one attempt for the first byte of its response."""
+    """Decides how long one attempt keeps waiting for the first byte of its response.
+
+    The driver calls `more_seconds` when the response becomes late, and again after each extension. Each of these calls may send a
+    health probe to another node, and checks the probes sent so far. The attempt is abandoned when a probe shows a more responsive
+    node, when a duplicate of the request (the hedge) succeeds, or at the deadline.
+    """
 
     __slots__ = (
         "_deadline",
@@ -199,7 +227,7 @@ class Wait:
         is_background: bool,
         hedge: Hedge | None,
     ) -> None:
-        """`is_background` means that the program does not wait for the request."""
+        """The response counts as late after `silence_seconds`. `is_background` means that no application code awaits it."""
         self._probes = probes
         self._request = request
         self._hedge = hedge
@@ -213,7 +241,7 @@ class Wait:
         self._probe_at = self._look_at = sent_at + silence_seconds
 
     def more_seconds(self) -> float:
-        """Return how much longer to wait before asking again, or 0 to give the attempt up."""
+        """Return the seconds to keep waiting for the response before calling this again, or 0 to abandon the attempt."""
         probes, now = self._probes, self._probes.scope.driver.seconds()
         if now >= self._deadline - 0.001 or probes.scope.reason is not None:
             return 0.0
@@ -229,7 +257,7 @@ class Wait:
             if probe.wins_at <= now or (probe.is_full and probe.url != self._url and self._takes_full_node(now)):
                 probes.endpoints.prefer(probe.url)
                 return 0.0
-            if probe.url == self._url and probe.is_refused:  # It takes no connections anymore.
+            if probe.url == self._url and probe.is_refused:  # The attempt's own node now refuses connections.
                 return 0.0
         try:
             if lag_seconds < BUSY_SECONDS or now - self._probe_at > _LAGS_COUNT * lag_seconds:
@@ -246,7 +274,10 @@ class Wait:
         return seconds
 
     def responded(self) -> float:
-        """Return how long the response has taken. If even a probe is still waiting, the nodes are overloaded."""
+        """Record that the response has arrived, and return how many seconds it took.
+
+        If one of this attempt's probes has been pending for more than `_SLOW_SECONDS`, the nodes are marked as overloaded.
+        """
         now = self._probes.heard_at[self._url] = self._probes.scope.driver.seconds()
         if not self._request.is_streamed:
             self._probes.connection_kept_at[self._url] = now
@@ -256,7 +287,10 @@ class Wait:
         return now - self._sent_at
 
     def _is_hedged(self, now: float) -> bool:
-        """Start the hedge if a retry after the win of a probe might come too late. Return whether it may still succeed."""
+        """Send a duplicate of the request (the hedge) to a probed node, if waiting to retry there could miss the deadline.
+
+        Return whether a duplicate has been sent and has not failed.
+        """
         if (hedge := self._hedge) is None:
             return False
         for probe in self._own:
@@ -266,7 +300,11 @@ class Wait:
         return hedge.has_started and not hedge.has_failed
 
     def _takes_full_node(self, now: float) -> bool:
-        """A full node serves a renewal, too, but needs a new connection for each. So that is the last resort."""
+        """Return whether to abandon this attempt in favour of a node that is at its connection limit.
+
+        Such a node still serves lease renewals, but needs a new connection for each. So this is a last resort: only for a
+        renewal, and only after the attempt's node has been unresponsive for half of the attempt's time.
+        """
         since = now - self._span_seconds / 2
         return self._request.is_renewal and self._sent_at <= since and not self._probes.has_heard(self._url, since)
 
@@ -275,15 +313,22 @@ class Wait:
         return min(self._deadline - self._sent_at, limits.CLIENT_TIMEOUT_SECONDS)
 
     def _probe_if_due(self, now: float, due_at: float) -> None:
-        """Probe the other nodes in turn, and then the address of the attempt itself, on another connection."""
+        """Send the next health probe if it is due.
+
+        The other nodes are probed one after another. After them, the attempt's own node is probed over a separate connection.
+        """
         own, endpoints = self._own, self._probes.endpoints
         may_stay = self._is_background and not self._request.is_streamed
-        # What has lost this attempt may have lost a probe of that time, too. A renewal has no time to find that out.
-        # The price is that the renewals of a client with many leases share fewer probes.
+        # A hedged request, such as a lease renewal, does not share a pending probe that began before `lost_until`. The fault that
+        # has dropped the request may have dropped a probe sent at about the same time, and a renewal has no time to find that
+        # out. The price is that a client with many leases sends more probes.
         lost_until = self._sent_at + self._span_seconds / 4 if self._hedge is not None else -inf
         if not own and may_stay and self._probes.has_heard(self._url, self._sent_at):
-            # Another call has left a connection that works, while this one may still wait for its handshake.
-            # If only a watch has had a response, the idle connections are as old as that of this call, and may be dead, too.
+            # The node has responded to another call since this attempt began, so probe the same node first. That call has left a
+            # working connection, whereas this attempt may still be waiting for its handshake.
+            #
+            # If the only response was to a watch, which leaves no reusable connection, the probe needs a new connection. The idle
+            # connections are as old as this attempt's connection, and may be dead as well.
             is_fresh = self._probes.connection_kept_at.get(self._url, -inf) <= self._sent_at
             own.append(self._probes.probe(self._url, self._sent_at, own, is_fresh=is_fresh, lost_until=lost_until))
             self._probe_at = now + self._silence_seconds
@@ -292,7 +337,7 @@ class Wait:
             return
         if now < self._probes.overloaded_until:
             due_at = max(due_at, self._sent_at + self._span_seconds * (2 + sum(not probe.is_refused for probe in own)) / 4)
-        # A node that has refused a probe, but has answered another call since, is worth a new probe.
+        # Skip the nodes that were already probed, unless a node has refused its probe but has responded to another call since.
         asked = [probe.url for probe in own if not (probe.is_refused and self._probes.has_heard(probe.url, probe.began_at))]
         url = next((url for url in endpoints.in_order() if url != self._url and url not in asked), self._url)
         has_found_member = asked == [self._url] and url not in endpoints.urls

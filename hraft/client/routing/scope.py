@@ -1,10 +1,14 @@
-"""`Scope`: the owner of a wait. The client has the root, and each lease, acquisition, job, observer, watch and mirror a child.
+"""Cancellation scopes. Every call and every pause of the client belongs to a `Scope`, and ends when the scope ends.
 
-1. After the first response in a child, its calls outlast an outage. The first one fails early: the endpoints may be wrong.
-2. The end of a scope ends its children, their pauses and their running attempts.
-3. The first reason for the end is the error of all that wait in it.
+The client owns the root scope. Each lease, lock acquisition, job, observer, watch and mirror has a child scope. The rules are:
 
-Any thread or signal handler can end a scope at any moment, so nothing here takes a lock.
+1. Until a child scope gets its first response, its calls fail early when all endpoints refuse connections, because the endpoints
+   may be wrong. After the first response, its calls keep retrying through an outage.
+2. Ending a scope also ends its children, and interrupts their pauses and running requests.
+3. A scope ends with a reason, which is an exception. The first reason is kept, and all waiters in the scope get it as their
+   error.
+
+Any thread or signal handler can end a scope at any moment, so this module takes no locks.
 """
 
 from __future__ import annotations
@@ -24,7 +28,8 @@ from hraft.client.routing.timeouts import pause_seconds
 #: A call fails if all endpoints have refused connections for this time, which is enough for the restart of a node.
 CLIENT_REFUSED_SECONDS = 3.0
 
-# Reasons for an end. Only copies are raised, so that these keep no traceback.
+# The reasons for which a scope can end. Only copies of these exceptions are raised, so that the shared instances never hold a
+# traceback.
 CLOSED = Closed("the client was closed")
 FORKED = Closed("this belongs to the parent process: begin it again after the fork")
 RELEASED = Closed("the program has closed or released it")
@@ -33,28 +38,39 @@ DROPPED = Closed("the program has no reference to it any more")
 
 
 class Scope:
-    """A root, or with `parent` a child: use `child` for that."""
+    """A cancellation scope: ending it interrupts all calls and pauses in it and in its children.
+
+    Create a root scope with the constructor, and a child scope with `child`.
+    """
 
     def __init__(self, driver: Driver, log: EventLog, parent: Scope | None = None) -> None:
         self.driver = driver
         self.log = log
         self._parent = parent
-        #: No call goes on after this time, on the clock of the driver.
+        #: The deadline for all calls in this scope, on the driver's clock.
         self.deadline: float = parent.deadline if parent else inf
-        #: When the program wants its wait to end. From then on, calls do not outlast an outage.
+        #: When the application's timeout expires, for example that of a lock acquisition. After this time, calls stop waiting out
+        #: an outage, and fail early if all endpoints refuse connections.
         self.timeout_at: float = parent.timeout_at if parent else inf
         self._refused_seconds: float = parent._refused_seconds if parent else CLIENT_REFUSED_SECONDS
-        #: A random number in [0, 1) that is the same in all scopes of a client, and sets its regular work apart from others'.
+        #: A random number in [0, 1) that all scopes of a client share. It offsets periodic work, such as lease renewals, so that
+        #: clients do not all do it at the same moment.
         self.phase: float = parent.phase if parent else driver.random()
-        #: Whether the program does not wait for its calls. Then it matters more to spare the nodes than to save a second.
+        #: Whether calls in this scope run in the background, without the application waiting for them. For such calls, keeping
+        #: load off the nodes matters more than saving a second.
         self.is_background: bool = parent is not None and parent.is_background
         self._reason: ClientError | None = None
-        #: What to call at the end, with the scope that it was added to. A parent knows nothing else about its children.
+        #: The callbacks to run when this scope ends, each with the scope that it was added to: this scope or a descendant. A
+        #: parent has no other references to its children.
         self._stops: dict[Callable[[], object], Scope] = {}
         self._owners: tuple[ref[object], ...] = ()
 
     def child(self, *, within_seconds: float = inf, refused_seconds: float | None = None, is_background: bool = False) -> Scope:
-        """Return a scope that ends with this one. `refused_seconds` applies until its first response."""
+        """Return a child scope, which ends when this scope ends.
+
+        `within_seconds` sets a deadline for the child's calls. `refused_seconds` is how long a call keeps retrying while all
+        endpoints refuse connections; it applies until the child gets its first response.
+        """
         child = Scope(self.driver, self.log, self)
         child.is_background |= is_background
         if within_seconds < inf:
@@ -67,16 +83,16 @@ class Scope:
 
     @property
     def refused_seconds(self) -> float:
-        """How long a call goes on while all endpoints refuse connections."""
+        """How long a call keeps retrying while all endpoints refuse connections."""
         return min(self._refused_seconds, inf if self.driver.seconds() < self.timeout_at else CLIENT_REFUSED_SECONDS)
 
     def responded(self) -> None:
-        """Note that a node has responded to a call in this scope."""
+        """Record that a node has responded to a call in this scope. From now on, calls in a child scope wait out outages."""
         if self._parent is not None:
             self._refused_seconds = inf
 
     async def pause(self, seconds: float, woken: Latch | None = None) -> None:
-        """Wait for so long, until the scope ends, or until `woken` is set. The end sets that latch, too."""
+        """Sleep for `seconds`, but wake up early if the scope ends or `woken` is set. Ending the scope also sets `woken`."""
         latch = woken or self.driver.latch()
         try:
             self.add(latch.set)
@@ -88,14 +104,14 @@ class Scope:
             self.discard(latch.set)
 
     def back_off(self, rounds_count: int) -> float:
-        """Return the pause after so many rounds without success."""
+        """Return the backoff in seconds, with jitter, after `rounds_count` unsuccessful passes over the nodes."""
         return pause_seconds(rounds_count, self.driver.random())
 
     # --- the end ---------------------------------------------------------------------------------
 
     @property
     def reason(self) -> ClientError | None:
-        """Why the scope has ended, or None."""
+        """The error with which this scope or one of its ancestors has ended, or None while the scope is active."""
         return self._reason if self._reason is not None or self._parent is None else self._parent.reason
 
     def check(self) -> None:
@@ -104,7 +120,10 @@ class Scope:
             raise copy(reason)
 
     def add(self, stop: Callable[[], object]) -> None:
-        """Call `stop` at the end, or now if that is past. It must not wait, and can be called more than once."""
+        """Register `stop` to be called when the scope ends. If the scope has already ended, call it at once.
+
+        `stop` must not block, and must tolerate being called more than once.
+        """
         scope: Scope | None = self
         while scope is not None:
             scope._stops[stop] = self
@@ -121,7 +140,10 @@ class Scope:
             self._parent.discard(stop)
 
     def end(self, reason: ClientError) -> None:
-        """End the scope, and wake all that wait in it. Even an exception of a signal handler cannot leave that half done."""
+        """End the scope with the error `reason`, and wake all its waiters.
+
+        If a signal handler raises an exception midway, the remaining waiters are still woken.
+        """
         if self._reason is None:
             try:
                 self._reason = self.reason or reason
@@ -138,11 +160,14 @@ class Scope:
             scope.discard(stop)
 
     def end_after_fork(self) -> None:
-        """End a root in a child process, without touching what the threads of the parent were doing."""
+        """Mark a root scope as ended in a forked child. No stop callbacks run, because they belong to the parent's threads."""
         self._reason = self._reason or FORKED
 
     def end_with(self, owner: object) -> Scope:
-        """End the scope when the last reference to this or another owner is gone, unless it has ended by then. Return it."""
+        """End the scope when `owner` is garbage collected, unless it has ended by then. Return the scope.
+
+        If this is called for several owners, the scope ends as soon as any one of them is collected.
+        """
         process_id = os.getpid()
 
         def owner_dropped(_: object) -> None:

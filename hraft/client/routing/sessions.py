@@ -1,9 +1,11 @@
-"""Exactly-once writes: a client session, and a serial number for each write (dissertation, section 6.3).
+"""Exactly-once writes, using a client session and a serial number for each write (Ongaro's dissertation, section 6.3).
 
-The first write opens the session. The cluster keeps the results of the newest SESSION_ANSWERS_COUNT serials, so a write waits
-while one that is older by that many serials is still in progress. Writes get their serials in the order of their arrival.
+The first write opens the session. Writes get their serial numbers in the order of their arrival. The cluster deduplicates retries
+by keeping the results of the newest `session_answers_count` serial numbers of each session. So a write must wait while a write
+that many serial numbers before it is still in progress.
 
-Threads share a session without a lock, which an exception or a call in a signal handler could find held.
+Threads share a session without a lock. A signal handler that raises an exception could leave a lock held, and one that calls the
+client could deadlock on it.
 """
 
 from __future__ import annotations
@@ -26,36 +28,45 @@ from hraft.client.routing.scope import Scope
 from hraft.client.wire.encoding import read_session
 from hraft.client.wire.messages import IDEMPOTENCY_KEY, Request, Response, error_from, problem_document
 
-#: If the cluster forgets so many new sessions at once, it has too many clients.
+#: A write fails after this many consecutive sessions have expired before it could be executed. That means that the cluster has
+#: more clients than it can keep sessions for.
 _NEW_SESSIONS_COUNT = 3
 _EXPIRED = ("session_expired", "serial_expired", WRONG_CLUSTER)
 _NOTHING = b'{"compare":[],"then":[],"else":[]}'
 
 
 class _Session:
-    """A session and its serials. Until it is open, only the oldest write goes on, to open it."""
+    """A client session, and the sliding window of serial numbers whose writes may be in progress.
+
+    Until the session is open, only the oldest write proceeds. That write opens the session.
+    """
 
     def __init__(self) -> None:
         self.client_id: str | None = None
-        #: The cluster that has the session.
+        #: The id of the cluster in which the session was opened.
         self.cluster: str | None = None
-        #: How many writes may be in progress after the oldest one.
+        #: The window size: how far a write's serial number may be ahead of the oldest unfinished write. 0 until the session is
+        #: open.
         self.room = 0
         self.serials = count(1)
         self.waiting: dict[int, Latch] = {}
-        #: The lowest serial in progress, and the higher ones that are done.
+        #: The lowest serial number whose write has not finished.
         self._oldest = 1
+        #: The serial numbers above `_oldest` whose writes have finished.
         self._done: dict[int, bool] = {}
 
     @property
     def last_admitted(self) -> int:
-        """The highest serial whose write can begin before the cluster forgets the result of the oldest one in progress."""
+        """The highest serial number that may be sent now.
+
+        A higher number could make the cluster discard the result of the oldest unfinished write, which a retry may still need.
+        """
         return self._oldest + self.room
 
     def finish(self, serial: int) -> None:
         self.waiting.pop(serial, None)
         self._done[serial] = True
-        while self._done.pop(self._oldest, False):  # Only one thread gets each of them.
+        while self._done.pop(self._oldest, False):  # `pop` is atomic, so only one thread advances past each serial number.
             oldest = self._oldest = self._oldest + 1
             if self.waiting and (woken := self.waiting.get(oldest + self.room)):
                 woken.set()
@@ -67,7 +78,7 @@ class _Session:
 
 
 class Sessions:
-    """The current session of this client."""
+    """Makes a client's writes idempotent by sending them in a session, and replaces the session when it expires."""
 
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
@@ -75,9 +86,10 @@ class Sessions:
         _all.add(ref(self, _all.discard))
 
     async def write(self, request: Request, deadline: float, scope: Scope) -> Response:
-        """Make a call that takes effect at most once, even if it is retried. Raises the errors of `Caller.call`.
+        """Send a write so that it takes effect at most once, even if it is retried. Raises the errors of `Caller.call`.
 
-        If another cluster has replaced the one of the session, the write is done there, unless it contains ids of the old one.
+        If a new cluster has replaced the session's cluster, the write is sent to the new cluster, unless it contains lease ids or
+        revisions that were valid only in the old cluster.
         """
         began_in, session, expired_count = self._caller.endpoints.cluster, self._session, 0
         try:
@@ -98,8 +110,9 @@ class Sessions:
         except ClientError:
             raise
         except BaseException as error:
-            # Ctrl-C, or the time limit of a task, can arrive between any two steps. A serial that stays in progress would stop
-            # all later writes.
+            # Abandon the session if a signal handler may have raised the exception, as for Ctrl-C or a task's time limit. Such an
+            # exception can arrive between any two statements, and leave a serial number unfinished forever, which would block all
+            # later writes in the session.
             if self._caller.driver.is_blocking or isinstance(error, KeyboardInterrupt):
                 self._give_up(session)
             raise
@@ -107,7 +120,7 @@ class Sessions:
     async def _write_in(
         self, session: _Session, request: Request, began_in: str | None, deadline: float, scope: Scope
     ) -> Response | None:
-        """Send a write with the next serial. Return None if the session was given up before its turn."""
+        """Send a write with the session's next serial number. Return None if the session was abandoned while the write waited."""
         serial = next(session.serials)
         try:
             has_to_wait = serial > session.last_admitted or session.client_id is None
@@ -121,7 +134,8 @@ class Sessions:
             key = (IDEMPOTENCY_KEY, f"{session.client_id}/{serial}")
             keyed = replace(request, headers=(*request.headers, key), is_repeatable=True, cluster=session.cluster)
             response = await self._caller.call(keyed, deadline, scope=scope)
-            # Another wrong login would count against the client.
+            # If only a retry was rejected, find out whether an earlier attempt was executed. Skip this after a 401, because the
+            # extra request would count as another failed login.
             if response.had_unknown_outcome and response.status != 401 and not _has_expired(response):
                 response = await self._settled(keyed, key, response, deadline, scope)
         finally:
@@ -129,10 +143,15 @@ class Sessions:
         return replace(response, waited_until=waited_until) if has_to_wait else response
 
     async def _settled(self, keyed: Request, key: tuple[str, str], refusal: Response, deadline: float, scope: Scope) -> Response:
-        """Try to learn the outcome of a write whose retry was refused before it reached the session.
+        """Try to determine the outcome of the write `keyed`, whose retry was rejected before it reached the session.
 
-        An earlier attempt may have been done, or may still be. An empty transaction with the same serial prevents that, which
-        makes the refusal certain, or shows that it has happened. Without either, the refusal stays in doubt.
+        An earlier attempt may have been executed, or may still be on its way. To settle this, send an empty transaction with the
+        same Idempotency-Key (`key`):
+
+        1. If the transaction succeeds, it has used up the serial number, so the write can never be executed. Return `refusal` as
+           a definite failure.
+        2. If it fails with `serial_reused`, the write was executed. Resend the write to fetch its recorded result.
+        3. In any other case, return `refusal` with its outcome still unknown.
         """
         empty = replace(keyed, method="POST", path="/v1/txn", query="", headers=(key,), body=_NOTHING)
         with suppress(ClientError):
@@ -153,7 +172,7 @@ class Sessions:
             await self._caller.call(request, scope.deadline, scope=scope)
 
     async def _wait_for_room(self, session: _Session, serial: int, deadline: float, scope: Scope) -> bool:
-        """Wait until the write can begin. Return False if it needs a serial of the next session."""
+        """Wait until `serial` is within the session's window. Return False if the session was replaced in the meantime."""
         woken = session.waiting[serial] = scope.driver.latch()
         if session is self._session and serial > session.last_admitted:
             await scope.pause(deadline - scope.driver.seconds(), woken)
@@ -171,24 +190,26 @@ class Sessions:
             scope.check()
             raise Unavailable(f"no response in time, nothing was written; last error: {self._caller.last_error}") from error
         if response.status >= 300:
-            raise error_from(replace(response, had_unknown_outcome=False))  # An unused session does no harm.
+            # Report a definite failure, even if an earlier attempt may have opened a session. An unused session does no harm.
+            raise error_from(replace(response, had_unknown_outcome=False))
         session.client_id, session.cluster = read_session(response.body), response.cluster
         session.room = limits.DEFAULTS.session_answers_count - 1
         session.wake_up_to(session.last_admitted)
 
     def _give_up(self, session: _Session) -> None:
-        """Let later writes, and those that wait, use a new session."""
+        """Abandon a session, so that waiting and future writes use a new session."""
         if self._session is session:
             self._session = _Session()
         session.wake_up_to(inf)
 
 
-#: Not a WeakSet, in whose callbacks an exception of a signal handler would be lost.
+#: Weak references to all `Sessions` objects, for `_after_fork`. This is not a WeakSet, because a WeakSet runs Python code in its
+#: weakref callbacks, where an exception from a signal handler would be swallowed.
 _all: set[ref[Sessions]] = set()
 
 
 def _after_fork() -> None:
-    """Begin with new sessions. The cluster would regard the writes of a child process as repetitions of those of its parent."""
+    """Give each client a new session in a forked child. In the parent's session, its writes would be taken for retries."""
     for reference in _all.copy():
         if (sessions := reference()) is not None:
             sessions._session = _Session()

@@ -1,4 +1,4 @@
-"""How long an attempt may take, and the pauses between rounds of attempts. Pure: it has no clock."""
+"""Computes the timeout of each attempt, and the backoff between retries. This module reads no clock."""
 
 from __future__ import annotations
 
@@ -9,31 +9,35 @@ from msgspec import Struct
 
 from hraft import limits
 
-#: Timeout of the first attempt of a call that may be repeated. It doubles with each further attempt.
+#: The timeout for the first attempt of a call that can be retried. It doubles after each attempt that times out.
 CLIENT_FIRST_ATTEMPT_SECONDS = 2.0
-#: That timeout while the nodes have been responding quickly. By then, the others have replaced a leader that is silent.
+#: The timeout for the first attempt while the nodes have been responding quickly. It is long enough for the cluster to replace an
+#: unresponsive leader.
 CLIENT_QUICK_ATTEMPT_SECONDS = 1.0
-#: What each other call in progress, and each byte of a request, adds to it: a burst of work is no sign of a silent node.
+#: `CLIENT_QUICK_ATTEMPT_SECONDS` is extended by this much for each concurrent call, so that a burst of calls is not mistaken for
+#: an unresponsive node.
 _SECONDS_PER_CALL = 0.005
+#: `CLIENT_QUICK_ATTEMPT_SECONDS` is also extended by this much for each byte of the request body.
 _SECONDS_PER_BYTE = 1 / (256 * 1024)
-#: The shortest timeout of an attempt: a TLS connection to another continent takes about as long.
+#: The minimum timeout of an attempt. Opening a TLS connection to another continent takes about this long.
 CLIENT_SHORTEST_ATTEMPT_SECONDS = 0.5
 CLIENT_RETRY_FIRST_SECONDS = 0.05
 CLIENT_RETRY_LAST_SECONDS = 1.0
-#: The pause for a full node stops growing after so many rounds.
+#: The backoff for a node at its connection limit stops growing after this many passes over the nodes.
 _BUSY_ROUNDS_COUNT = 4
-#: The part of a short deadline for which an attempt stays open while no node responds.
+#: Close to the deadline of a call, an attempt may use only this fraction of its time if no node responds at all. The rest is left
+#: for further attempts; see `Timeouts.end_of_patience`.
 _PATIENT_SHARE = 0.35
 
 
 def refuse_timedelta(seconds: object, name: str) -> None:
-    """Raise TypeError if the timeout with this name is a timedelta, which only `ttl_seconds` accepts."""
+    """Raise TypeError if the argument called `name` is a timedelta. Only `ttl_seconds` accepts a timedelta."""
     if isinstance(seconds, timedelta):
         raise TypeError(f"{name} must be a number of seconds, and not a timedelta; pass its total_seconds()")
 
 
 class Timeouts(Struct, frozen=True):
-    """The maximum duration of one attempt, and of a whole call."""
+    """The time limits for one attempt (`timeout_seconds`) and for a whole call with its retries (`deadline_seconds`)."""
 
     timeout_seconds: float = limits.CLIENT_TIMEOUT_SECONDS
     deadline_seconds: float = limits.CLIENT_DEADLINE_SECONDS
@@ -48,9 +52,11 @@ class Timeouts(Struct, frozen=True):
                 raise ValueError(f"{name} must be a number of seconds, and not nan")
 
     def end_of_patience(self, now: float, until: float) -> float:
-        """Return when to give up an attempt that may last `until` then, if no node responds to a probe either.
+        """Return the time at which to abandon an attempt if neither its node nor any probed node responds.
 
-        Near the deadline of the call, which has then shortened the attempt, leave time for others: probes can be lost, too.
+        Normally this is `until`, the time at which the attempt times out. If the deadline of the call is close, the attempt is
+        abandoned earlier, to leave time for more attempts: the health probes may have been lost, so their lack of a response does
+        not prove that all nodes are slow.
         """
         seconds = until - now
         is_near = seconds < 0.99 * self.timeout_seconds or self.deadline_seconds < 2 * self.timeout_seconds
@@ -58,7 +64,7 @@ class Timeouts(Struct, frozen=True):
 
 
 class ResponseTimes:
-    """The smoothed time of responses and its variation, as TCP has them for its timeout (RFC 6298)."""
+    """Tracks the smoothed response time and its variation, as TCP does for its retransmission timeout (RFC 6298)."""
 
     def __init__(self) -> None:
         self.mean_seconds: float | None = None
@@ -89,39 +95,52 @@ def attempt_seconds(
     calls_count: int = 0,
     size_bytes: int = 0,
 ) -> float:
-    """Return after what time the response of a node is late, so that a silent one leaves time for the others.
+    """Return the seconds after which a response counts as late, so that an unresponsive node leaves time for the others.
 
-    `timeouts_count` is the number of attempts of this call that have timed out. The shares are 1, 2, 4, 4 and 4 fifteenths of
-    the deadline, because several nodes can be silent. With a long deadline the attempts are shorter. With `is_slow`, a healthy
-    node may need seconds for the response, so the first attempt gets half of the time.
+    `remaining_seconds` is the time until the call's deadline, and `longest_seconds` is an upper limit for the result.
+    `timeouts_count` is the number of attempts of this call that have timed out.
 
-    `usual_seconds` is `ResponseTimes.longest_seconds`. If it is short, so is the first attempt, unless the client has many calls
-    in progress or the request is large. If it is long, the cluster is overloaded, and an early retry would add to the load.
+    Successive attempts get 1, 2, 4, 4 and 4 fifteenths of the call's time, because several nodes can be unresponsive. With a long
+    deadline, they get less than these shares. `is_slow` marks a request for which even a healthy node may need seconds; its first
+    attempt gets half of the time.
+
+    `usual_seconds` is `ResponseTimes.longest_seconds`, a time that few responses exceed. If it is short, the first attempt is
+    short as well, unless the client has many other calls in progress (`calls_count`) or the request is large (`size_bytes`). If
+    it is long, the cluster is overloaded, and the attempt gets more time, because an early retry would add to the load.
     """
     if is_slow:
         return max(0.0, min(longest_seconds, remaining_seconds / (1 if timeouts_count else 2)))
     share_seconds = remaining_seconds / (15, 7, 3, 2, 1)[min(timeouts_count, 4)]
     doubled_seconds = CLIENT_FIRST_ATTEMPT_SECONDS * 2.0 ** min(timeouts_count, 16)
-    # If pauses and quick failures use up the deadline, the shares stop growing, and a slow node would never get more time.
+    # Raise the minimum after two timeouts. If backoff and quick failures use up the call's time, `share_seconds` stops growing,
+    # and a slow node would never get more time.
     shortest_seconds = CLIENT_SHORTEST_ATTEMPT_SECONDS if timeouts_count < 2 else CLIENT_QUICK_ATTEMPT_SECONDS
     wanted_seconds = min(max(share_seconds, shortest_seconds), doubled_seconds)
     if usual_seconds is not None:
         if not timeouts_count:
             load_seconds = calls_count * _SECONDS_PER_CALL + size_bytes * _SECONDS_PER_BYTE
             wanted_seconds = min(wanted_seconds, CLIENT_QUICK_ATTEMPT_SECONDS + load_seconds)
-        # A quarter, so that the time is still enough for other nodes if this one has gone silent since. But near the
-        # deadline, a quarter would end each attempt just before its response.
+        # Wait as long as responses usually take, but at most a quarter of the remaining time, which leaves time for other nodes
+        # if this node has become unresponsive. That cap never drops below `CLIENT_QUICK_ATTEMPT_SECONDS`, because close to the
+        # deadline a quarter would end each attempt just before its response arrives.
         patience_seconds = max(remaining_seconds / 4, CLIENT_QUICK_ATTEMPT_SECONDS)
         wanted_seconds = max(wanted_seconds, min(usual_seconds, patience_seconds))
     return max(0.0, min(wanted_seconds, longest_seconds, remaining_seconds))
 
 
 def pause_seconds(rounds_count: int, chance: float) -> float:
-    """Return the pause after `rounds_count` rounds without success. `chance`, in [0, 1), is random, to spread the clients."""
+    """Return the exponential backoff, in seconds, after `rounds_count` unsuccessful passes over the nodes.
+
+    `chance` is a random number in [0, 1). It adds jitter, so that clients do not retry at the same moment.
+    """
     longest = min(CLIENT_RETRY_LAST_SECONDS, CLIENT_RETRY_FIRST_SECONDS * 2.0 ** min(rounds_count, 16))
     return longest * (0.5 + chance / 2)
 
 
 def busy_pause_seconds(asked_seconds: float, rounds_count: int, remaining_seconds: float, chance: float) -> float:
-    """Return the pause after a full node has asked for one. It grows with the rounds, but leaves time for more."""
+    """Return the backoff, in seconds, after a node at its connection limit has asked for a pause of `asked_seconds`.
+
+    The backoff grows with `rounds_count`, the number of unsuccessful passes over the nodes, but is capped to leave time for more
+    attempts.
+    """
     return min(max(1.0, asked_seconds) * min(1 + rounds_count, _BUSY_ROUNDS_COUNT), remaining_seconds / 8) * (1 + chance)

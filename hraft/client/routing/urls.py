@@ -1,4 +1,4 @@
-"""The URLs of nodes, as users write them."""
+"""Parses the node URLs that users pass as endpoints."""
 
 from __future__ import annotations
 
@@ -10,12 +10,15 @@ from hraft.net.addresses import check_no_user, check_not_only_port, parse_addres
 
 
 def default_endpoints() -> str:
-    """Return the endpoints of the environment variable HRAFT_ENDPOINTS, or that of a node with default options."""
+    """Return the value of HRAFT_ENDPOINTS or, if it is not set, the URL of a local node with default options."""
     return os.environ.get("HRAFT_ENDPOINTS") or "http://localhost:11000"
 
 
 def parse_endpoint(text: str) -> str:
-    """Return [scheme://]host[:port][/path] with its scheme and port. Raises BadAddress, TypeError for anything but text."""
+    """Normalize `[scheme://]host[:port][/path]` to a URL with an explicit scheme and port.
+
+    Raises BadAddress if the endpoint is invalid, and TypeError if it is not a string.
+    """
     if not isinstance(text, str):
         raise TypeError(f"an endpoint must be str, and not {type(text).__name__} {text!r:.80}; write http://host:port")
     check_no_user(text)
@@ -40,5 +43,6 @@ def parse_endpoint(text: str) -> str:
     except BadAddress as error:
         if "[" not in netloc:
             raise
-        # Only newer Pythons check the text in brackets in `urlsplit`.
+        # Newer Python versions already reject an invalid address in brackets in `urlsplit`. Report the error in the same form on
+        # older versions.
         raise BadAddress(f"bad endpoint {shown!r}: {error}") from error
