@@ -1,4 +1,7 @@
-"""Starts the `hraft` command, also as `python -m hraft`. It is small, so that Ctrl-C works during nearly all of the start."""
+"""The entry point of the `hraft` command, and of `python -m hraft`.
+
+This module imports little, so that Ctrl-C ends the command cleanly during nearly all of its startup.
+"""
 
 import atexit
 import gc
@@ -22,10 +25,12 @@ def _run() -> None:
 
         serve(sys.argv[2:])
         return
-    # A third of the CPU time of `hraft get` would be garbage collection, although imports create no garbage.
+    # Collect garbage rarely. Otherwise collections would take a third of the CPU time of `hraft get`, although the imports that
+    # trigger them create no garbage.
     gc.set_threshold(100_000)
     atexit.register(gc.freeze)
-    # Python would print a traceback for Ctrl-C during the imports. If the signal is ignored, it stays ignored.
+    # During the imports, let Ctrl-C kill the process directly, because Python's handler would print a traceback. If SIGINT is
+    # ignored, it stays ignored.
     is_heard = signal.getsignal(signal.SIGINT) is signal.default_int_handler
     if is_heard:
         signal.signal(signal.SIGINT, signal.SIG_DFL)

@@ -25,8 +25,8 @@ _ADVICE = {
 }
 
 
-#: Control characters except tabs, newlines and the separator of JSON records (RFC 7464), and Unicode characters that change the
-#: text direction or that some programs treat as line ends.
+#: The characters that `printable` escapes. These are the control characters, except tab, newline and the JSON record separator
+#: (RFC 7464). They also include Unicode characters that change the text direction or that some programs treat as line ends.
 _OBEYED = re.compile("[\x00-\x08\x0b-\x1d\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]")
 
 
@@ -42,8 +42,8 @@ class HraftError(Exception):
 def in_words(error: BaseException | None) -> str:
     """Return an error message for operators.
 
-    For an OSError, it contains the file name and advice. For exceptions of other libraries, it contains the type, because their
-    messages are often unclear without it.
+    For an OSError, the message contains the file name and advice. For exceptions of other libraries, it contains the exception
+    type, because their messages are often unclear without it.
     """
     if isinstance(error, OSError) and error.strerror:
         where = f"{error.filename}: " if error.filename is not None else ""
@@ -55,15 +55,18 @@ def in_words(error: BaseException | None) -> str:
 # --- requests to a node --------------------------------------------------------------------------
 
 
-#: Whether a write that has failed was carried out.
+#: The values of `RequestFailed.outcome`: a failed write was certainly not executed, or may have been executed.
 NOT_DONE: Final = "not done"
 UNKNOWN: Final = "unknown"
 
 
 class RequestFailed(HraftError):
-    """A node could not serve a request. The attributes say how other programs are told: each error is declared only here."""
+    """A node could not serve a request.
 
-    #: The name of the error for programs.
+    The class attributes define how the error is reported to clients, so that each error is declared in only one place.
+    """
+
+    #: The machine-readable error code.
     code: str
     #: The HTTP status.
     status: int
@@ -71,7 +74,7 @@ class RequestFailed(HraftError):
     outcome: str = NOT_DONE
     #: Whether the same request may succeed in a moment, and is safe to repeat.
     temporary: bool = False
-    #: Further fields for programs.
+    #: Additional machine-readable fields for the error response.
     fields: Mapping[str, object] = MappingProxyType({})
 
 
@@ -107,7 +110,10 @@ class DiskFull(ProposalDropped):
 
 
 class QuotaExceeded(ProposalDropped):
-    """The proposal was dropped because it would make a full store grow. Retry when keys have been deleted."""
+    """The proposal was dropped because the store is at its quota, and the write would make it grow.
+
+    Retry when keys have been deleted.
+    """
 
     code = "quota_exceeded"
     status = 507
@@ -134,7 +140,10 @@ class ReadFailed(RequestFailed):
 
 
 class NodeRemoved(ProposalDropped, ReadFailed):
-    """This node was removed from its cluster by the entry at `index` or an earlier one. Nothing was done. Use another node."""
+    """This node was removed from its cluster by the log entry at `index` or an earlier one.
+
+    Nothing was done. Use another node.
+    """
 
     code = "node_removed"
     temporary = False
@@ -158,7 +167,7 @@ class BadCommand(RequestFailed):
 class UpgradeNeeded(BadCommand):
     """The cluster does not support a command yet. Nothing was done. `members` must be upgraded, or started if they are down.
 
-    Without any, all members are ready, and the cluster will support the command in a moment.
+    If `members` is empty, all members are already upgraded, and the cluster will support the command in a moment.
     """
 
     code = "upgrade_needed"
@@ -177,7 +186,10 @@ class UpgradeNeeded(BadCommand):
 
 
 class Rejected(RequestFailed):
-    """The store has rejected a command, and nothing was changed. `hraft.kv.results.NotDone` contains the code and the message."""
+    """The store has rejected a command, and nothing was changed.
+
+    The store reports this as a `hraft.kv.results.NotDone` result, which contains the error code and the message.
+    """
 
 
 class LeaseNotFound(Rejected):
@@ -195,7 +207,7 @@ class KeyNotFound(Rejected):
 
 
 class NotANumber(Rejected):
-    """A value is not a whole number, so nothing can be added to it."""
+    """The key's value is not an integer, so it cannot be incremented."""
 
     code = "not_a_number"
     status = 409
@@ -223,7 +235,7 @@ class TooManyLeases(Rejected):
 
 
 class TooManyKeys(Rejected):
-    """The command affects more keys than a command or a lease may have."""
+    """The command would exceed the limit of keys that one command may affect, or that may be attached to one lease."""
 
     code = "too_many_keys"
     status = 422
@@ -245,7 +257,10 @@ class SessionExpired(Rejected):
 
 
 class SerialExpired(Rejected):
-    """The session no longer has the result of this serial number. The command was carried out earlier, or never."""
+    """The session no longer stores the result of the write with this serial number.
+
+    The write was either executed earlier, or never.
+    """
 
     code = "serial_expired"
     status = 409
@@ -253,14 +268,14 @@ class SerialExpired(Rejected):
 
 
 class SerialReused(Rejected):
-    """The serial number was used for another command."""
+    """The client has already used this serial number of its session for a different command."""
 
     code = "serial_reused"
     status = 422
 
 
 class UserChanged(Rejected):
-    """The user was changed at the same time."""
+    """A concurrent request has added, changed or removed the same user."""
 
     code = "user_changed"
     status = 409
@@ -274,7 +289,10 @@ class UserNotFound(Rejected):
 
 
 class CommandRefused(RequestFailed):
-    """The store of the leader does not support the command. It is in the log, so nodes of a later version may carry it out."""
+    """The leader's version of hraft does not support the command.
+
+    The command is already in the log, so nodes that run a later version may execute it.
+    """
 
     code = "command_refused"
     status = 500
@@ -304,7 +322,7 @@ class ChangeRefused(RequestFailed):
 
 
 class Compacted(HraftError):
-    """The requested entry was compacted. Only the snapshot contains its effect."""
+    """The requested log entry was compacted. Only the snapshot contains its effect."""
 
 
 class LogCorrupted(HraftError):
@@ -322,7 +340,7 @@ class DirectoryUnusable(HraftError):
 class StorageFull(RequestFailed):
     """The disk is full. Nothing of the failed write remains on disk, and the same write may be retried.
 
-    The node retries it, and rejects proposals with DiskFull until it succeeds.
+    The node retries the write, and rejects proposals with DiskFull until the write succeeds.
     """
 
     code = "storage_full"
@@ -357,7 +375,7 @@ class WrongPeer(RequestFailed):
 
 
 class NodeCopied(WrongPeer):
-    """Another process is this node: the data directory of this one is a copy, or was copied and is out of date."""
+    """Another process runs or has run as the same node. This process's data directory is a copy, or an outdated original."""
 
 
 class PortUnusable(HraftError):

@@ -1,6 +1,7 @@
-"""How locks are stored: each client that holds or waits for one has a key, which ends with its lease.
+"""How locks are stored: each client that holds or waits for a lock has a key, which is deleted when its lease ends.
 
-Clients store there who they are. Those of hraft 0.1 and of etcd do not, so of them only the lease is known.
+The key's value describes the client (see `LockHolder`). hraft 0.1 clients and etcd clients store no description, so only their
+lease identifies them.
 """
 
 from __future__ import annotations
@@ -13,19 +14,20 @@ import msgspec
 
 Kind: TypeAlias = Literal["lock", "election"]
 
-#: Longer values were not written by a client of hraft.
+#: The maximum size of a value that is parsed as a `LockHolder`. hraft clients never write longer values.
 _HOLDER_BYTES: Final = 16 * 1024
-#: How much of each text is shown.
+#: The text fields of a `LockHolder` are truncated to this many characters.
 _TEXT_CHARACTERS_COUNT: Final = 200
-#: The end of the year 9999.
+#: The Unix time of the end of the year 9999, the latest time that `datetime` can represent.
 _LAST_SECONDS: Final = 253_402_300_799
 
 
 class LockHolder(msgspec.Struct, frozen=True):
-    """The program that holds a lock, as it describes itself. Unknown fields are empty.
+    """The program that holds a lock, as it describes itself. Fields that the holder has not stored are empty.
 
-    `program` is its name without arguments, which may contain secrets. `since_seconds` is the Unix time by its clock. `limit`
-    is the number of holders that it has allowed.
+    `program` is the program's name. Its arguments are left out, because they may contain secrets. `since_seconds` is the Unix
+    time at which it acquired the lock, by its own clock. `limit` is the number of simultaneous holders that it allows for the
+    lock.
     """
 
     host: str = ""
@@ -54,7 +56,7 @@ _decoder: Final = msgspec.json.Decoder(LockHolder)
 
 
 def read_holder(value: bytes) -> LockHolder:
-    """Return who has stored this value in the key of a lock. Of other values, the beginning is the description."""
+    """Decode the value of a lock key. If the value is not a `LockHolder`, its beginning becomes the `description`."""
     if value[:1] == b"{" and len(value) <= _HOLDER_BYTES:
         try:
             holder = _decoder.decode(value)
@@ -67,13 +69,19 @@ def read_holder(value: bytes) -> LockHolder:
 
 
 def write_holder(holder: LockHolder, limit: int) -> bytes:
-    """Return the value for the key of a lock. It is short enough for `read_holder`, which must not miss the limit."""
+    """Encode `holder` and the lock's `limit` as the value of a lock key.
+
+    The description is truncated, because `read_holder` does not parse an oversized value, and would then miss the limit.
+    """
     description = holder.description[:_TEXT_CHARACTERS_COUNT]
     return msgspec.json.encode(msgspec.structs.replace(holder, description=description, limit=limit))
 
 
 def holders_count(values: Iterable[bytes]) -> int:
-    """Return how many clients hold a lock, given the values of its queue in order. Only equal limits share a lock."""
+    """Return how many clients hold a lock, given the values of its queue keys, oldest first.
+
+    Clients share a lock only if they use the same `limit`.
+    """
     count = limit = 0
     for value in values:
         own_limit = read_holder(value).limit
@@ -86,14 +94,15 @@ def holders_count(values: Iterable[bytes]) -> int:
 
 
 def shown(text: str) -> str:
-    """Return a text of another user with escapes for everything that cannot be seen, such as control characters."""
+    """Escape unprintable characters, such as control characters, so that text from another client is safe to display."""
     return "".join(character if character.isprintable() else repr(character)[1:-1] for character in text)
 
 
 def lock_of(key: bytes, lease: int) -> tuple[bytes, Kind] | None:
-    """Return the name and the kind of the lock to which a key with this lease belongs, or None if it is none.
+    """Return the name and kind of the lock or election that a key belongs to, or None if it is an ordinary key.
 
-    Besides hraft's clients, this knows those of etcd (`etcdctl lock`, `etcdctl elect`, python-etcd3) and Patroni.
+    `lease` is the lease that the key is attached to. This recognizes the keys of hraft clients, of etcd clients (`etcdctl lock`,
+    `etcdctl elect`, python-etcd3) and of Patroni.
     """
     name, slash, last = key.rpartition(b"/")
     if not slash:

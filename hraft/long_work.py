@@ -1,4 +1,8 @@
-"""The one way to do work that grows with clients, keys or history: as `Steps`, which `LongWork` runs while the turn has time."""
+"""Cooperative scheduling of long loops, so that they do not block the event loop.
+
+All work that grows with the number of clients, keys or history entries is written as a generator (`Steps`). `LongWork` runs such
+generators for a limited time in each turn (event loop iteration).
+"""
 
 from __future__ import annotations
 
@@ -12,14 +16,16 @@ from twisted.python.failure import Failure
 from hraft.turn_share import SLICE_SECONDS, TurnShare
 
 T = TypeVar("T")
-#: Yields between steps that take a millisecond at most, and returns the result. Anything can have changed after a `yield`.
+#: A generator that does its work in steps of at most a millisecond, yields between them, and returns the result. Other code runs
+#: at each `yield`, so any shared state can have changed afterwards.
 Steps: TypeAlias = Generator[None, None, T]
 
-#: Steps that `LongWork.run` does before it returns.
+#: The number of steps that `LongWork.run` executes immediately, before it schedules the rest for later.
 IMMEDIATE_STEPS_COUNT: Final = 2
-#: Work with more steps is large. It waits for the other large work, and the rest passes it.
+#: A job with more steps than this counts as large. Large jobs run one after the other, and short jobs can overtake them.
 SHORT_STEPS_COUNT: Final = 32
-#: Large work holds the results of its first steps while it waits. With so much of it, nothing else may begin to add to that.
+#: While this many large jobs are queued, short jobs are queued behind them instead of running. This bounds memory, because each
+#: queued job holds the results of the steps that it has already run.
 PARKED_COUNT: Final = 64
 
 
@@ -33,23 +39,25 @@ def at_once(steps: Steps[T]) -> T:
 
 
 def in_turn() -> Steps[None]:
-    """Wait for the other large work.
+    """Yield often enough that `LongWork` classifies the calling job as large, and so runs it after the other large jobs.
 
-    Do this before a step with a large result. Otherwise all waiting responses would hold one, which no budget counts.
+    Do this before a step with a large result. Otherwise every waiting response would hold such a result at the same time, and no
+    memory budget counts these results.
     """
     for _ in range(IMMEDIATE_STEPS_COUNT + SHORT_STEPS_COUNT):
         yield
 
 
 def no_steps() -> Steps[None]:
-    """Do nothing. What waits for these steps continues within the time of their `LongWork`."""
+    """Return an empty job. Code that awaits `LongWork.start(no_steps())` resumes within the time budget of that `LongWork`."""
     yield from ()
 
 
 class _Job:
     __slots__ = ("is_running", "result", "steps", "steps_count")
 
-    #: None after the end, because it refers back to the job, and full garbage collections are rare.
+    #: The job's Deferred. It is set to None when the job ends, to break the reference cycle with its canceller, because full
+    #: garbage collections are rare.
     result: Deferred[Any] | None
 
     def __init__(self, steps: Steps[Any]) -> None:
@@ -59,14 +67,20 @@ class _Job:
 
 
 class LongWork(TurnShare):
-    """Runs steps in the order of their arrival, for about `slice_seconds` in each turn, and at least one.
+    """Runs generators (`Steps`) as jobs, for a limited time in each turn (event loop iteration).
 
-    Large work runs one after the other, so that only one large result is in memory. Short work has a slice of its own.
-    Cancelling a Deferred of this class stops its steps, and closes their generator.
+    Jobs run in the order of their arrival. A job begins in the queue of short jobs, and moves to the queue of large jobs after
+    `SHORT_STEPS_COUNT` steps. In each turn, each queue runs for about `slice_seconds`, and at least one step runs. Large jobs run
+    one after the other, so that only one large result is in memory.
+
+    Cancelling a Deferred that this class returns stops its job, and closes the generator.
     """
 
     def __init__(self, clock: IReactorTime, slice_seconds: float = SLICE_SECONDS, limit_seconds: float | None = None) -> None:
-        """`limit_seconds` is the time of a turn for the steps that callers run at once. By default, it is one slice."""
+        """`limit_seconds` limits the time per turn for steps that `run` and `begin` execute immediately.
+
+        It defaults to `slice_seconds`.
+        """
         super().__init__(clock, slice_seconds if limit_seconds is None else limit_seconds)
         self.slice_seconds = slice_seconds
         self._short: dict[_Job, None] = {}
@@ -74,13 +88,17 @@ class LongWork(TurnShare):
 
     @property
     def jobs_count(self) -> int:
-        """The number of incomplete generators."""
+        """The number of unfinished jobs."""
         return len(self._short) + len(self._large)
 
     def run(self, steps: Steps[T]) -> T | Deferred[T]:
-        """Run steps that are few in most cases: the first ones now, and the others as in `start`. Raises what those raise.
+        """Run a job that usually has few steps. Return its result if it ends at once, and otherwise a Deferred.
 
-        One event, such as a heartbeat response, can cause many calls. Those for which no time is left in this turn wait.
+        The first `IMMEDIATE_STEPS_COUNT` steps run now, and their exceptions propagate to the caller. The remaining steps run in
+        later event loop iterations, as with `start`.
+
+        One event, such as a heartbeat response, can cause many calls of this method. Once the time for this iteration is used up,
+        further jobs are only queued.
         """
         if self.is_over:
             return self.start(steps)
@@ -95,7 +113,10 @@ class LongWork(TurnShare):
         return self.start(steps)
 
     def begin(self, steps: Steps[T]) -> Deferred[T]:
-        """Run steps now as far as this turn has time, unless others wait, and the rest as in `start`."""
+        """Run a job now for up to `slice_seconds`, and the rest of it in later event loop iterations.
+
+        If other jobs are queued, or the time for this iteration is used up, the whole job is queued, as with `start`.
+        """
         if self.is_over or self.jobs_count:
             return self.start(steps)
         began_seconds = self.clock.seconds()
@@ -107,16 +128,16 @@ class LongWork(TurnShare):
         return result
 
     def start(self, steps: Steps[T]) -> Deferred[T]:
-        """Run steps in later turns."""
+        """Queue a job for later event loop iterations, and return a Deferred of its result."""
         self._wake()
         return self._add(steps, self._short)[1]
 
     def after_present_jobs(self) -> Deferred[None]:
-        """Fire when all steps that were added so far have run."""
+        """Return a Deferred that fires when all jobs that were added so far have finished."""
         return self.begin(in_turn())
 
     def stop(self) -> None:
-        """Run no more of the present steps. Their Deferreds never fire."""
+        """Cancel all queued jobs. Their Deferreds never fire."""
         for job in (*self._short, *self._large):
             self._cancel(job)
 
@@ -142,12 +163,13 @@ class LongWork(TurnShare):
         began_seconds = self.clock.seconds()
         has_large = bool(self._large)
         self._run_slice(self._short, began_seconds)
-        # Work that has become large just now has only the rest of its slice.
+        # Large jobs normally get their own time slice. But if they have only just moved over from the queue of short jobs, they
+        # get only what is left of that queue's slice.
         self._run_slice(self._large, self.clock.seconds() if has_large else began_seconds, has_large)
 
     def _run_slice(self, jobs: dict[_Job, None], began_seconds: float, needs_step: bool = True) -> None:
         until_seconds = began_seconds + self.slice_seconds
-        # Jobs that are added meanwhile wait for the next turn.
+        # Jobs that are added during this loop wait for the next event loop iteration.
         for _ in range(len(jobs)):
             if not jobs or not (needs_step or self.clock.seconds() < until_seconds):
                 break
@@ -155,7 +177,7 @@ class LongWork(TurnShare):
             self._advance(next(iter(jobs)), jobs, until_seconds)
 
     def _advance(self, job: _Job, jobs: dict[_Job, None], until_seconds: float) -> None:
-        """Run steps until the time is over, the job has ended, or it has turned out to be large."""
+        """Run the steps of a job until `until_seconds`, until the job ends, or until it moves to the queue of large jobs."""
         seconds, steps, is_short = self.clock.seconds, job.steps, jobs is self._short
         job.is_running = True
         try:
@@ -172,7 +194,7 @@ class LongWork(TurnShare):
         except Exception:
             outcome = Failure()
         else:
-            if job.result is None:  # Its own step has cancelled it.
+            if job.result is None:  # The job was cancelled from within its own step, when its generator could not be closed.
                 steps.close()
             return
         finally:

@@ -1,10 +1,11 @@
-"""The names of members, and the ids by which Raft knows them.
+"""Converts between the names of cluster members and their ids in Raft.
 
-An id belongs to one data directory and is never used again, because votes and acknowledged entries count under it. But people,
-dashboards and command lines want a machine to keep its name when its disk is replaced. So the first node with a name has it as
-its id, too, and the id of each later one also has a random number: `node1`, then `node1 (4f9c2a1b)`. Raft, the log and the
-connections between nodes use ids; everything that people see uses names. No name looks like an id with a number, because `--id`
-accepts no spaces.
+An id belongs to one data directory and is never reused, because Raft counts votes and acknowledged entries by id. But operators,
+dashboards and commands want a machine to keep its name when its disk is replaced. So the first node with a given name uses the
+name as its id, and each later node with that name adds a random number: `node1`, then `node1 (4f9c2a1b)`.
+
+Raft, the log and the connections between nodes use ids. Everything that people see uses names. A name cannot be mistaken for an
+id with a number, because `--id` accepts no spaces.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ def check_name(name: str) -> None:
 
 
 def name_of(member_id: str) -> str:
-    """Return the name of the member with this id. The name of a name is itself."""
+    """Return the member name for an id: `node1` for `node1 (4f9c2a1b)`. A plain name is returned unchanged."""
     found = _LATER_ID.fullmatch(member_id) if member_id.endswith(")") else None
     return member_id if found is None else found[1]
 
@@ -34,5 +35,5 @@ def later_id(name: str, number: int) -> str:
 
 
 def find_id(name: str, member_ids: Iterable[str]) -> str | None:
-    """Return the id that has this name, or is equal to it; None if there is none."""
+    """Return the id in `member_ids` that matches `name`, which may be a member name or a full id. None if there is none."""
     return next((each for each in member_ids if name in (each, name_of(each))), None)

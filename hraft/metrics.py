@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from threading import Lock
 from typing import Final
 
-#: Bucket bounds for durations, from a write on a fast disk to the timeout of a write.
+#: Histogram bucket bounds for durations. They range from a write on a fast disk to the write timeout.
 SECONDS_BOUNDS: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 COUNT_BOUNDS: Final = (1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0, 2048.0)
 
@@ -54,7 +54,7 @@ class DiskCounters:
 
     def __init__(self, seconds: Callable[[], float]) -> None:
         self.seconds = seconds
-        #: Durations of successful syncs.
+        #: Durations of successful fsync calls.
         self.syncs = Histogram()
         self.written_bytes = 0
         #: Failed writes and syncs, including those that failed because the disk was full.
@@ -84,7 +84,7 @@ class Traffic:
         self.sent_bytes = self.received_bytes = self.connections_count = 0
 
     def add(self, other: Traffic) -> None:
-        """Add the counters of a connection that were recorded before its peer was known."""
+        """Add the counters of `other`, in which a connection has recorded its traffic until its peer was identified."""
         self.sent_bytes += other.sent_bytes
         self.received_bytes += other.received_bytes
         self.connections_count += other.connections_count

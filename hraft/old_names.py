@@ -1,7 +1,7 @@
-"""The names of earlier releases. They work, with a DeprecationWarning that has the name of today.
+"""Keeps the names of earlier releases working, with a DeprecationWarning that gives the current name.
 
-Modules and their names are found by `find_spec` and `find_name`. For attributes, arguments and methods, the classes of today use
-`OldName`, `old_arguments` and `lost`.
+`find_spec` and `find_name` provide removed modules and their contents. Current classes use `OldName`, `old_arguments` and `lost`
+to provide their old attributes, arguments and methods.
 """
 
 from __future__ import annotations
@@ -18,7 +18,8 @@ from typing import Any, TypeVar, cast
 F = TypeVar("F", bound=Callable[..., Any])
 
 _ROUTING = ("urls", "clusters", "timeouts", "endpoints", "outcomes", "caller")
-#: Modules that exist no more, which programs import or pickles name. Their names are in `hraft`, or in the modules beside them.
+#: Removed modules that applications may still import, or that pickles may refer to. Each maps to the current modules in which its
+#: names are looked up. Names that are not found there are looked up in `hraft` itself.
 _MODULES: dict[str, tuple[str, ...]] = {
     "assembly": (),
     "client.blocking": (),
@@ -33,14 +34,14 @@ _MODULES: dict[str, tuple[str, ...]] = {
     "settings": (),
     "simulation.network": ("simulation.machine.network",),
 }
-#: What `import *` takes from them.
+#: The names that `from ... import *` imports from each removed module.
 _PUBLIC_NAMES = {
     "client.leases": ("Lease",),
     "client.locks": ("Incumbent", "LeaderElection", "Lock", "Observation"),
     "client.mirror": ("Mirror", "TypedMirror"),
     "simulation.network": ("Faults",),
 }
-#: Names that have changed, and where they are.
+#: Maps the old name of a class to its current location, for classes that were renamed or cannot be found through `_MODULES`.
 _NAMES = {
     "Asked": "hraft.testing.PendingResult",
     "BadAnswer": "hraft.BadResponse",
@@ -49,12 +50,12 @@ _NAMES = {
     "Options": "hraft.server.options.Options",
     "PromiseBroken": "hraft.testing.SafetyViolation",
 }
-#: What to use instead of a name that is private.
+#: The public replacement that the warning recommends for an old name whose current location is private.
 _ADVICE = {"Faults": "hraft.testing.Faults", "Options": "hraft.parse_options"}
 
 
 def _warn(old: str, advice: str) -> None:
-    """Warn at the line of the program that uses the old name."""
+    """Issue a DeprecationWarning that points at the application's line that uses the old name."""
     frame = sys._getframe(1)
     while frame.f_back is not None and _is_internal(frame.f_globals.get("__name__", "")):
         frame = frame.f_back
@@ -75,7 +76,7 @@ def find_spec(module: str) -> ModuleSpec | None:
 
 
 class _Loader:
-    """Fills an old module with its names, on first use."""
+    """The loader of a removed module. It creates an empty module that looks up each name on first use."""
 
     def create_module(self, spec: ModuleSpec) -> None:
         """Let Python create the module."""
@@ -86,7 +87,7 @@ class _Loader:
 
 
 def find_name(module: str, name: str) -> Any:
-    """Return what an old module had under this name. Raises AttributeError."""
+    """Return the current object for `name` of the removed `module`, with a DeprecationWarning. Raises AttributeError."""
     moved = _NAMES.get(name)
     if moved is None and not name.startswith("_"):
         places = (f"hraft.{each}" for each in _MODULES.get(module.removeprefix("hraft."), ()))
@@ -103,14 +104,18 @@ def find_name(module: str, name: str) -> Any:
 
 
 class OldName:
-    """The old name of an attribute or method, which can be private today: `keep_alive = OldName("renew")`."""
+    """A descriptor that forwards a deprecated attribute or method, with a warning: `keep_alive = OldName("renew")`.
+
+    The current name may be private.
+    """
 
     def __init__(self, today: str) -> None:
         self._today = today
 
     def __set_name__(self, owner: Any, name: str) -> None:
         self._name = name
-        # Debuggers and `unittest.mock` read all attributes in `dir`, which is no use of an old name.
+        # Hide old names from `dir`. Debuggers and `unittest.mock` read every attribute that `dir` lists, which would cause false
+        # warnings.
         owner._old_names = {name, *getattr(owner, "_old_names", ())}
         owner.__dir__ = lambda instance: {*object.__dir__(instance)} - instance._old_names
 
@@ -139,7 +144,7 @@ def old_arguments(**names: str) -> Callable[[F], F]:
 
 
 def lost(lease: Any) -> Any:
-    """Return a Deferred that fires when the lease is lost."""
+    """Implement the deprecated `Lease.lost`: return a Deferred that fires when the lease is lost."""
     _warn("Lease.lost", "is an old name: use Lease.ended or Lease.on_lost")
     fired = import_module("twisted.internet.defer").Deferred()
     lease.on_lost(lambda: fired.callback(None))

@@ -1,4 +1,4 @@
-"""`hraft serve`: `twist hraft` under a second name, for installations that have no `twist` on the PATH, as with pipx."""
+"""`hraft serve`: an alias of `twist hraft`, for installations that have no `twist` on the PATH, as with pipx."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _OF_TWIST = ("--log-level", "--log-file", "--reactor")
 
 
 def twist_arguments(arguments: Sequence[str]) -> list[str]:
-    """Return the arguments of `twist` for those of `hraft serve`."""
+    """Convert the arguments of `hraft serve` to those of `twist`, moving twist's own options before the plugin name."""
     first: list[str] = []
     rest = list(arguments)
     position = 0

@@ -1,7 +1,7 @@
-"""How much of one turn of the reactor each kind of work may use, so that heartbeats and other clients never wait long.
+"""Time budgets for one turn (event loop iteration), so that heartbeats and other clients never wait long.
 
-Each kind has a share of its own. With a common one, a flood of handshakes would delay the clients that are connected already, and
-a flood of requests would leave no time to apply their entries, or to send them to watchers.
+Each kind of work has its own budget. With a common budget, a flood of TLS handshakes would delay the clients that are already
+connected, and a flood of requests would leave no time to apply their log entries or to send the changes to watchers.
 """
 
 from __future__ import annotations
@@ -15,20 +15,21 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 RENEWALS_TURN_SECONDS: Final = 0.02
 REQUESTS_TURN_SECONDS: Final = 0.01
 TLS_TURN_SECONDS: Final = 0.01
-#: For what happens to the connections of clients: they can be read or written, are lost, or time out.
+#: The time per event loop iteration for events on client connections: readable, writable, lost, or timed out.
 CONNECTIONS_TURN_SECONDS: Final = 0.01
 APPLY_TURN_SECONDS: Final = 0.005
-#: For new changes, and for watchers that lag behind.
+#: The time per event loop iteration for delivering new changes to watchers.
 WATCH_TURN_SECONDS: Final = 0.01
+#: The time per event loop iteration for sending past changes to watchers that lag behind.
 CATCH_UP_TURN_SECONDS: Final = 0.005
-#: For the calls that wait for locks and elections: to wake them, and to search their queues.
+#: The time per event loop iteration for waking calls that wait for a lock or an election, and for searching their queues.
 LOCKS_TURN_SECONDS: Final = 0.005
-#: For a single client, or a single large response.
+#: The time per event loop iteration for a single client, or for a single large response.
 SLICE_SECONDS: Final = 0.002
 
 
 class DeferredCall(msgspec.Struct, eq=False):
-    """A call that waits for a later turn of the reactor."""
+    """A call that `TurnShare.later` has postponed to a later event loop iteration. It is not a Twisted Deferred."""
 
     share: TurnShare
     function: Callable[[], object]
@@ -39,31 +40,36 @@ class DeferredCall(msgspec.Struct, eq=False):
 
 
 class TurnShare:
-    """The time for work that many connections cause, because Twisted serves every ready connection in one turn.
+    """A time budget for one kind of work in each turn (event loop iteration).
 
-    Callers report their time with `spend`. While the share `is_over`, they pass their work to `later`.
+    Twisted serves every ready connection in one turn, so without a budget, many connections could make a turn arbitrarily long.
+    Callers report the time that they have used with `spend`. While `is_over` is true, they must postpone further work with
+    `later`. The budget is reset in the next turn.
     """
 
     def __init__(self, clock: IReactorTime, limit_seconds: float) -> None:
         self.clock = clock
         self.is_over = False
         self._limit_seconds = limit_seconds
-        #: A timer for the end of each turn would be too expensive. It is only started when this much time was used since it last
-        #: fired, which may be some turns ago.
+        #: A timer resets the budget, but starting one in every turn would be too expensive. So the timer is only started once
+        #: this much time has been used since the last reset, which may be several turns ago.
         self._timed_seconds = limit_seconds / 2
         self._used_seconds = 0.0
         self._waiting: dict[DeferredCall, None] = {}
         self._next_turn: IDelayedCall | None = None
 
     def spend(self, seconds: float) -> None:
-        """Count time that was used in this turn."""
+        """Subtract `seconds` of work from the budget of this event loop iteration."""
         self._used_seconds += seconds
         if self._used_seconds > self._timed_seconds:
             self.is_over = self._used_seconds >= self._limit_seconds
             self._wake()
 
     def later(self, function: Callable[[], object]) -> DeferredCall:
-        """Call the function after all events of this turn and after the calls that already wait, as soon as there is time."""
+        """Postpone a call until the events of this event loop iteration are handled, and the budget has time for it.
+
+        Postponed calls run in the order in which they were added.
+        """
         call = DeferredCall(self, function)
         self._waiting[call] = None
         if self._next_turn is None:
@@ -91,14 +97,14 @@ class TurnShare:
         self._next_turn, self._used_seconds, self.is_over = None, 0.0, False
         try:
             self._work()
-        finally:  # After a defect, the next turn continues with the other clients.
+        finally:  # Even if a call has raised an exception, continue with the other calls in the next event loop iteration.
             if self._has_work():
                 self._wake()
 
     def _work(self) -> None:
-        # Calls that are added meanwhile wait for the next turn.
+        # Calls that are added during this loop wait for the next event loop iteration.
         for call in list(self._waiting):
             if self.is_over:
                 break
-            if self._waiting.pop(call, call) is None:  # Otherwise an earlier call has cancelled it.
+            if self._waiting.pop(call, call) is None:  # Skip the call if an earlier call in this loop has cancelled it.
                 call.function()

@@ -2,8 +2,9 @@
 
     celery -A app beat --scheduler hraft.contrib.celery:Scheduler
 
-The beats of an application elect one of them. It stores the time of each run under the fence of that election, and only then
-sends the task. So a beat that was replaced cannot begin another run, and its successor never repeats one.
+The beat processes of an application elect a leader. Before the leader sends a task, it stores the time of that run, with a
+write that succeeds only while it is still the leader. So a beat that was replaced cannot begin another run, and its successor
+never repeats a run.
 """
 
 from __future__ import annotations
@@ -37,17 +38,21 @@ _log = logging.getLogger("hraft")
 _TTL_SECONDS = 15
 _LONGEST_TTL_SECONDS = 3600
 _PREFIX_BYTES = 220
-#: How long a tick waits for the election. Celery can only stop a beat in a thread between two ticks.
+#: How long one `tick` waits for this beat to be elected. The wait is short, because Celery can stop a beat that runs in a thread
+#: only between two ticks.
 _WAIT_SECONDS = 1.0
-#: The pauses before the next tick: while waiting, after a failure, and after a refusal, which an operator has to remedy.
+#: The pause before the next tick while this beat waits to be elected.
 _WAITING_PAUSE_SECONDS = 0.01
+#: The pause before the next tick after an error.
 _FAILURE_PAUSE_SECONDS = 1.0
+#: The pause before the next tick after the cluster has rejected a request, which an operator has to fix.
 _REFUSAL_PAUSE_SECONDS = 10.0
-#: A last run that is further in the future gets a warning.
+#: A warning is logged if the stored time of a task's last run is more than this far in the future.
 _CLOCK_DIFFERENCE_SECONDS = 60
-#: A transaction can have 128 operations, and the fence needs some of them.
+#: The number of changes in one transaction. A transaction can have 128 operations, and the fencing check needs some of them.
 _OPERATIONS_COUNT = 100
-#: How often the elected beat reads the last runs again. It stays elected through a quick restore, which puts back older ones.
+#: How often the elected beat rereads the stored times of the last runs. A quick restore from a backup can bring back older times
+#: without ending the beat's leadership.
 _RELOAD_INTERVAL_SECONDS = 60
 _SETTINGS = ("hraft_beat_prefix", "hraft_beat_ttl_seconds")
 #: Parts of the names of settings that belong to RedBeat, and to the schedulers for SQLAlchemy and MongoDB.
@@ -55,7 +60,10 @@ _FOREIGN_SETTINGS = ("redbeat_", "beat_dburi", "mongodb_scheduler_")
 
 
 class _LastRun(msgspec.Struct):
-    """The value of an entry's key. It has what Celery's default scheduler keeps in its file, and later releases must read it."""
+    """The last run of a schedule entry, as stored in that entry's key.
+
+    It has the fields that Celery's default scheduler keeps in its file. Later hraft releases must be able to read this format.
+    """
 
     last_run_at: datetime
     total_run_count: int
@@ -64,14 +72,15 @@ class _LastRun(msgspec.Struct):
 
 
 class _BadSetting(ImproperlyConfigured, click.ClickException):  # type: ignore[misc]
-    """The command `celery` prints the exceptions of click without a traceback."""
+    """An invalid setting. It derives from ClickException, so that the `celery` command prints it without a traceback."""
 
 
 class Scheduler(beat.Scheduler):  # type: ignore[misc]
-    """A scheduler for `celery beat` that can run any number of times. It finds the cluster by the HRAFT_ variables.
+    """A scheduler for `celery beat` that can run in any number of processes, of which one is elected to send the tasks.
 
-    It reads two settings of the application: `hraft_beat_prefix`, which is `celery/NAME/` by default, and
-    `hraft_beat_ttl_seconds` (15), after which a silent beat is replaced. Raises ImproperlyConfigured.
+    It finds the cluster through the HRAFT_ environment variables, and reads two settings of the Celery application.
+    `hraft_beat_prefix` is the prefix of its keys (default: `celery/NAME/`). `hraft_beat_ttl_seconds` is the time after which an
+    unresponsive beat is replaced (default: 15). Raises ImproperlyConfigured if a setting is invalid.
     """
 
     def __init__(self, app: Celery, *arguments: Any, **options: Any) -> None:
@@ -87,8 +96,9 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         self._is_sending = False
         self._has_failed_to_send = False
         self._is_busy = False
-        #: The last runs that this beat has seen in the store, by their keys, and when it reads them again.
+        #: The last run of each schedule entry that this beat has seen in the store, by key.
         self._known_runs: dict[bytes, _LastRun] = {}
+        #: The monotonic time at which the last runs are next reloaded from the store.
         self._reload_at = 0.0
         super().__init__(app, *arguments, **options)
 
@@ -98,8 +108,9 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         return f"    . hraft -> {self._prefix}"
 
     def setup_schedule(self) -> None:
-        """Take the entries of `beat_schedule`, and warn of the settings that this scheduler does not follow."""
-        # In the order of the default scheduler. That of the base class drops `celery.backend_cleanup`.
+        """Load the entries of `beat_schedule`, and warn about settings that this scheduler ignores."""
+        # Do these two steps in the order of Celery's default scheduler. The order of the base class would drop the entry
+        # `celery.backend_cleanup`.
         self.merge_inplace(self.app.conf.beat_schedule)
         self.install_default_entries(self.schedule)
         _warn_of_ignored_settings(self.app)
@@ -135,22 +146,27 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
             return pause_seconds
 
     def reserve(self, entry: beat.ScheduleEntry) -> beat.ScheduleEntry:
-        """Store that the entry runs now. Celery sends the task unless this raises an error."""
+        """Record in the cluster that `entry` runs now. Celery sends the task afterwards, unless this raises an error."""
         next_entry = super().reserve(entry)
         self._election.txn([self._put(next_entry)])
         self._known_runs[self._key(entry)] = self._run_of(next_entry)
         return next_entry
 
     def apply_async(self, *arguments: Any, **options: Any) -> Any:
-        """Send a task, and note a failure. Celery only logs it, and a beat that is cut off would lose each further run."""
-        # A send to a silent broker can wait for ever, while the lease is renewed in the background.
+        """Send a task. If that fails, set a flag that makes this beat resign.
+
+        Celery itself only logs the failure, so a beat that cannot reach the broker would stay elected and lose every further run.
+        """
+        # Resign if sending takes too long. Sending to an unresponsive broker can block forever, while the background renewal of
+        # the lease keeps this beat elected.
         timer = threading.Timer(self._ttl_seconds, self._give_up_sending)
         timer.daemon = True
         timer.start()
         try:
             return super().apply_async(*arguments, **options)
         except beat.SchedulingError:
-            # Each result backend has its own errors. If the task itself is wrong, an election does no harm.
+            # Resign after any failure, because each result backend raises its own connection errors. If the task itself is at
+            # fault, a new election does no harm.
             self._has_failed_to_send = True
             raise
         finally:
@@ -164,7 +180,8 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
 
     def close(self) -> None:
         """Resign, so that the next beat continues at once."""
-        # Celery calls this in its signal handler, which may have interrupted the client, and again after the last tick.
+        # Celery calls `close` twice: in its signal handler, and after the last tick. Skip the call if the signal has interrupted
+        # a tick or another `close`, because the client may be in the middle of a call.
         if not self._is_busy:
             with self._busy():
                 self._election.resign()
@@ -182,12 +199,12 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
     # --- the election ----------------------------------------------------------------------------
 
     def _try_to_take_over(self) -> bool:
-        """Wait a moment for the election. Return whether this beat can send now."""
+        """Wait briefly for this beat to be elected. Return whether it is elected and can send tasks now."""
         is_new = self._campaign is None
         if self._campaign is None:
-            # This waits for the broker. A beat that cannot reach it must not be elected.
+            # Accessing `producer` blocks until the broker is connected. A beat that cannot reach the broker must not be elected.
             self.producer  # noqa: B018
-            # Each campaign writes to the log, so one continues in the background across all ticks.
+            # Run one campaign in the background across all ticks, because each new campaign would write to the Raft log.
             value = f"{socket.gethostname()}:{os.getpid()} {self._fingerprint()}"
             self._campaign = _in_background(lambda: self._election.campaign(value))
         if not wait([self._campaign], _WAIT_SECONDS).done:
@@ -231,7 +248,10 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
     # --- the last runs ---------------------------------------------------------------------------
 
     def _load_last_runs(self) -> None:
-        """Continue from the store as the default scheduler does from its file: add new entries, and forget removed ones."""
+        """Load the last run of each schedule entry from the cluster, as Celery's default scheduler does from its file.
+
+        Keys are created for new entries, and deleted for entries that are no longer in the schedule.
+        """
         values = {pair.key: pair.value for pair in self._client.items(f"{self._prefix}runs/")}
         changes: list[Put | Delete] = []
         for entry in self.schedule.values():
@@ -244,11 +264,12 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         self._reload_at = time.monotonic() + _RELOAD_INTERVAL_SECONDS
 
     def _continue_from(self, stored: _LastRun | None, entry: beat.ScheduleEntry) -> bool:
-        """Give the entry its last run. Return whether that has to be stored."""
+        """Set the last run of `entry` from its `stored` value. Return whether the entry's key must be written."""
         key, now = self._key(entry), entry.default_now()
         known = self._known_runs.get(key)
         if stored is None:
-            # A daily task would never be due if each new beat began its first interval again.
+            # Store when the entry's first interval begins. Otherwise each newly elected beat would restart the interval, and a
+            # daily task might never become due.
             first_at = dict(self.app.conf.beat_schedule.get(entry.name, {})).get("last_run_at")
             entry.last_run_at = first_at if first_at and not (known and known.total_run_count) else now
             return True
@@ -257,7 +278,8 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
             words = "beat: the last run of %r has gone back to %s, as after a restore. Keeping the run at %s."
             _log.warning(words, entry.name, stored.last_run_at, known.last_run_at)
             run = known
-        # JSON has only the offset, and a crontab needs the zone to find its next run after a change of summer time.
+        # Convert to the application's time zone. JSON stores only the UTC offset, but a crontab needs the zone to compute its
+        # next run across a daylight saving time change.
         entry.last_run_at = run.last_run_at.astimezone(now.tzinfo) if now.tzinfo else run.last_run_at
         entry.total_run_count = run.total_run_count
         if _is_in_future(run, now):
@@ -292,12 +314,12 @@ class Scheduler(beat.Scheduler):  # type: ignore[misc]
         return _LastRun(entry.last_run_at, entry.total_run_count, *self._zone())
 
     def _put(self, entry: beat.ScheduleEntry) -> Put:
-        # A library that fakes the clock, or a `nowfun`, can return a subclass of datetime.
+        # `enc_hook` handles subclasses of datetime, which a library that fakes the clock or a custom `nowfun` can return.
         return Put(self._key(entry), msgspec.json.encode(self._run_of(entry), enc_hook=datetime.isoformat))
 
 
 def _in_background(work: Callable[[], object]) -> Future[object]:
-    """Call `work` in a thread that does not keep the program from ending, as that of an executor would."""
+    """Call `work` in a daemon thread, and return its future. An executor's thread would keep the process from exiting."""
     future: Future[object] = Future()
 
     def run() -> None:
@@ -315,7 +337,11 @@ def _is_in_future(run: _LastRun, now: datetime) -> bool:
 
 
 def _sign_of_other_scheduler(scheduler: Scheduler) -> str | None:
-    """Return what suggests that the application has entries elsewhere. Many name their scheduler only in the command."""
+    """Return a hint that the application keeps schedule entries in another scheduler, as text for a warning, or None.
+
+    The setting `beat_scheduler` is not enough to find out, because many applications name their scheduler only on the command
+    line.
+    """
     settings = scheduler.app.conf
     if settings.beat_scheduler and not _can_replace(scheduler, settings.beat_scheduler):
         return f"the setting beat_scheduler is {settings.beat_scheduler!r}"
@@ -329,14 +355,18 @@ def _sign_of_other_scheduler(scheduler: Scheduler) -> str | None:
 
 
 def _can_replace(scheduler: Scheduler, configured: object) -> bool:
-    with suppress(Exception):  # It may be an alias such as "django", or its import may fail in any way.
+    with suppress(Exception):  # `configured` may be an alias such as "django", or importing it may raise anything.
         kind = symbol_by_name(configured)
         return kind is beat.PersistentScheduler or isinstance(scheduler, kind)
     return False
 
 
 def _warn_of_ignored_settings(app: Celery) -> None:
-    """Celery translates only its own uppercase names. Reading ours would give beats of two releases an election each."""
+    """Warn about `hraft_beat` settings that have no effect, such as uppercase ones.
+
+    Celery translates only its own uppercase setting names. This scheduler must not start to read uppercase names either: beats of
+    an old and a new hraft release could then use different prefixes, and so hold separate elections.
+    """
     for name in [name for name in map(str, app.conf) if "hraft_beat" in name.lower()]:
         if not any(name.lower().endswith(each) and app.conf.get(each) == app.conf.get(name) for each in _SETTINGS):
             words = "beat: the setting %r has no effect. Set app.conf.%s or app.conf.%s, in lowercase."

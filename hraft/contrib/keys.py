@@ -1,18 +1,18 @@
-"""Parts of keys for the names that other libraries choose, which can have any characters and any length."""
+"""Converts names from other libraries, which can have any characters and any length, to parts of hraft keys."""
 
 from __future__ import annotations
 
 from hashlib import sha256
 
-#: In UTF-8 that is at most 800 bytes, which leaves room in a key for a prefix.
+#: The maximum length of a key part. In UTF-8, it takes at most 800 bytes, which leaves room in the key for a prefix.
 _CHARACTERS_COUNT = 200
 _DIGEST_CHARACTERS_COUNT = 64
 
 
 def key_part(name: str) -> str:
-    """Return printable text of limited length that differs for each name. Ordinary names stay as they are.
+    """Return a printable string of limited length that is unique to `name`. Ordinary names stay as they are.
 
-    Other characters are percent-encoded. A long name is cut off, and ends with `#` and its SHA-256.
+    Unprintable characters, `%` and `#` are percent-encoded. A long name is truncated, and ends with `#` and its SHA-256.
     """
     text = "".join(map(_escaped, name[: _CHARACTERS_COUNT + 1]))
     if len(text) <= _CHARACTERS_COUNT:
@@ -27,5 +27,5 @@ def _escaped(character: str) -> str:
 
 
 def _encoded(text: str) -> bytes:
-    # A header that is not UTF-8 can reach an application with lone surrogates.
+    # Allow lone surrogates: names can come from HTTP headers, and a header that is not UTF-8 can be decoded with them.
     return text.encode("utf-8", "surrogatepass")

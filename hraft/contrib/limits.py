@@ -1,4 +1,4 @@
-"""A storage for the library `limits`, and so for Flask-Limiter and slowapi (docs/libraries.md).
+"""A storage backend for the rate-limiting library `limits`, which Flask-Limiter and slowapi use (docs/libraries.md).
 
     import hraft.contrib.limits
 
@@ -48,18 +48,22 @@ P = ParamSpec("P")
 T = TypeVar("T")
 C = TypeVar("C", BlockingClient, AsyncioClient)
 
-#: Enough for the election of a new leader. Each request of the application waits for its hit, so it should not be longer.
+#: The default deadline of calls to the cluster. It is long enough for a leader election. It should not be longer, because each
+#: request of the application waits until it is counted.
 _DEADLINE_SECONDS = 2.0
 _DEFAULT_PORT = 11000
 _CLIENT_OPTIONS = ("deadline_seconds", "credentials", "cacert", "cert", "key")
-#: As for Redis. Unlike `limits/`, it is unlikely to be the prefix of an application's own keys, which `reset` would delete.
+#: The default key prefix, the same as in the library's Redis storage. `reset` deletes all keys with this prefix, and an
+#: application is less likely to use it for its own keys than `limits/`.
 _KEY_PREFIX = "LIMITS"
 _KEY_PREFIX_BYTES = 200
 #: The longest time to live that the store accepts.
 _LONGEST_TTL_SECONDS = 365 * 24 * 3600
-#: The keys that `reset` deletes at a time. The store allows 5,000, and hits may add some after they were listed.
+#: The number of keys that `reset` deletes at a time. It is well below the store's limit of 5,000, because new counters may appear
+#: in the range between listing and deleting it.
 _RESET_KEYS_COUNT = 2000
-#: The counters of sliding windows begin at this number. The store compares values as text, so they need the same length.
+#: Sliding window counters are stored with this offset added. The store compares values as strings, so all counters need the same
+#: number of digits.
 _ZERO = 10**18
 
 
@@ -67,7 +71,10 @@ _ZERO = 10**18
 
 
 def _client_arguments(uri: str, options: dict[str, Any]) -> dict[str, Any]:
-    """Return the arguments of a client for scheme://[[user]:secret@][host[:port],...]. No message shows the URI's secret."""
+    """Return the client's keyword arguments for a URI of the form scheme://[[user]:secret@][host[:port],...].
+
+    Raises ValueError. The error messages never include the secret.
+    """
     if unknown := sorted(set(options) - set(_CLIENT_OPTIONS)):
         known = ", ".join((*_CLIENT_OPTIONS, "key_prefix", "wrap_exceptions"))
         raise ValueError(f"there is no option {', '.join(unknown)}; the options are {known}")
@@ -98,7 +105,7 @@ def _client_arguments(uri: str, options: dict[str, Any]) -> dict[str, Any]:
 
 def _with_port(address: str) -> str:
     _, colon, port = address.rpartition("]")[2].partition(":")
-    if colon and not port.isdigit():  # It may be a secret.
+    if colon and not port.isdigit():  # Keep the port out of the error message: it may be a password that lacks its `@`.
         raise ValueError("a port in the URI is not a number; a login must end with @, and an IPv6 address needs brackets")
     return address if colon else f"{address}:{_DEFAULT_PORT}"
 
@@ -107,7 +114,7 @@ def _with_port(address: str) -> str:
 
 
 class _Window(NamedTuple):
-    """The state of a sliding window, as the library expects it."""
+    """The state of a sliding window, in the form that the `limits` library expects."""
 
     previous_count: int
     previous_ttl_seconds: float
@@ -122,9 +129,10 @@ def _window(previous: KeyValue | None, current: KeyValue | None, expiry: int, no
 
 
 def _admission(key: str, window: _Window, limit: int, expiry: int, amount: int) -> Txn | None:
-    """Return the transaction that counts a hit in the current window if there is still room; None if there is none now.
+    """Return a transaction that counts a hit in the current window if the rate limit allows it.
 
-    The store decides, because counting first and taking it back later would reject other hits in between.
+    Return None if `window` shows that the hit already exceeds the limit. The transaction checks the limit atomically in the
+    store. Incrementing first and undoing that afterwards would wrongly reject other hits in between.
     """
     highest_count = limit - amount - floor(window.previous_count * window.previous_ttl_seconds / expiry)
     if window.current_count > highest_count:
@@ -144,16 +152,19 @@ def _ttl_seconds(expiry: int) -> int | None:
 
 
 def _probe(client: BlockingClient | AsyncioClient, prefix: str) -> None:
-    """Make a write that changes nothing, because no counter has this key. A read can succeed while the disks hang."""
+    """Test whether the cluster accepts writes, by deleting a key that no counter uses.
+
+    A read would not be enough, because reads can succeed while the nodes' disks hang.
+    """
     key = f"{prefix}%probe"
     if isinstance(client, BlockingClient):
         client.delete(key)
-    else:  # The event loop of the hit may have ended, or may only run during hits.
+    else:  # Use a new event loop. The application's loop may have ended, or may run only during its own calls.
         asyncio.run(client.delete(key))
 
 
 class _Counters(TimestampedSlidingWindow, Generic[C]):
-    """The client and the keys of a storage."""
+    """The base of the blocking and the asyncio storage: sets up the client, and builds the keys of the counters."""
 
     base_exceptions = HraftError
     _wall_seconds = staticmethod(time.time)
@@ -161,7 +172,8 @@ class _Counters(TimestampedSlidingWindow, Generic[C]):
 
     def _set_up(self, kind: type[C], uri: str, key_prefix: str, options: dict[str, Any]) -> None:
         try:
-            # With colons, `reset` of the prefix shop would also delete the counters of shop:admin.
+            # A colon ends the prefix. If prefixes could contain one, `reset` for the prefix `shop` would also delete the counters
+            # of the prefix `shop:admin`.
             if ":" in key_prefix or len(key_prefix.encode()) > _KEY_PREFIX_BYTES:
                 raise ValueError(f"key_prefix must have no colon, and at most {_KEY_PREFIX_BYTES} bytes")
             self._client = kind(**_client_arguments(uri, options))
@@ -173,12 +185,13 @@ class _Counters(TimestampedSlidingWindow, Generic[C]):
 
     @contextmanager
     def _calling(self) -> Iterator[None]:
-        """Surround the calls that a request of the application waits for. In an outage, they fail at once."""
+        """Wrap cluster calls that a request of the application waits for, so that they fail at once during an outage."""
         try:
             with self._breaker.calling():
                 yield
         except Refused as error:
-            # A wrong token does not heal, and the libraries turn to their fallback silently.
+            # Log each kind of rejection once. A problem such as a wrong token does not go away by itself, and the rate-limiting
+            # libraries switch to their fallback without reporting it.
             if error.code not in self._logged_codes:
                 self._logged_codes.add(error.code)
                 logging.getLogger("hraft").warning("the cluster refuses to count for the rate limits: %s", error)
@@ -196,7 +209,10 @@ class _Counters(TimestampedSlidingWindow, Generic[C]):
 
 
 def _even_in_event_loop(method: Callable[P, T]) -> Callable[P, T]:
-    """slowapi calls a blocking storage in the event loop, where BlockingClient refuses to work. So wait for a thread there."""
+    """Decorate a blocking method so that it also works in an asyncio event loop, by running it in a thread and waiting.
+
+    slowapi calls blocking storages from its event loop, where BlockingClient would raise RuntimeError.
+    """
 
     @functools.wraps(method)
     def call(*arguments: P.args, **options: P.kwargs) -> T:
@@ -217,7 +233,7 @@ def _is_in_event_loop() -> bool:
 
 
 class BlockingStorage(_Counters[BlockingClient], storage.Storage, storage.SlidingWindowCounterSupport):
-    """Implements the library's interface for the fixed window and the sliding window counter."""
+    """A `limits` storage that supports the fixed window and the sliding window counter strategies."""
 
     STORAGE_SCHEME = ["hraft", "hrafts"]
 
@@ -286,7 +302,7 @@ class BlockingStorage(_Counters[BlockingClient], storage.Storage, storage.Slidin
                 self._client.delete(each)
 
     def _read_window(self, key: str, expiry: int, now: float) -> _Window:
-        # One transaction could read both keys, but it would be an entry in the log.
+        # Use two reads. A transaction could read both keys at once, but it would add an entry to the Raft log.
         previous, current = self._window_keys(key, expiry, now)
         return _window(self._client.get(previous), self._client.get(current), expiry, now)
 

@@ -1,4 +1,4 @@
-"""Lets calls fail at once while the cluster does not respond, instead of each one waiting for its own deadline."""
+"""A circuit breaker: while the cluster does not respond, calls fail at once instead of each waiting for its deadline."""
 
 from __future__ import annotations
 
@@ -11,15 +11,17 @@ from weakref import ref
 
 from hraft import ClientError, OutcomeUnknown, Refused, Unavailable
 
-#: The pause between two probes. Within each one, the client has its own pauses.
+#: The pause between two probes of an unresponsive cluster. Within one probe, the client also retries with its own backoff.
 _PAUSE_SECONDS = 0.1
 
 
 class CircuitBreaker:
-    """After a call without a response, it refuses all calls until `probe` gets one.
+    """After a call has failed for lack of a response, rejects all calls until the cluster responds again.
 
-    An outage lasts as long as its thread, so none can remain without a probe. There is no lock, which a fork could copy while
-    it is held. `probe` must not refer to the owner of this object, because the probes end when that is collected.
+    A background thread calls `probe` repeatedly to find that out. The breaker is open exactly as long as that thread is alive, so
+    it cannot stay open while nothing probes. The class uses no lock, because a fork could copy a lock in the locked state.
+
+    `probe` must not hold a reference to the owner of this object, because probing stops when the owner is garbage-collected.
     """
 
     def __init__(self, probe: Callable[[], object]) -> None:
@@ -28,7 +30,7 @@ class CircuitBreaker:
 
     @contextmanager
     def calling(self) -> Iterator[None]:
-        """Surround a call. Raises Unavailable during an outage."""
+        """Wrap a call to the cluster. During an outage, raise Unavailable without running the call."""
         if (outage := self.outage) and outage.is_lasting():
             raise Unavailable(f"nothing is sent until the cluster responds again; an earlier call has failed: {outage.reason}")
         try:
@@ -36,13 +38,13 @@ class CircuitBreaker:
         except ClientError as error:
             if _is_outage(error) and not (self.outage and self.outage.is_lasting()):
                 outage = self.outage = _Outage(self, self._probe, str(error))
-                with suppress(RuntimeError):  # The program is ending, or cannot have another thread.
+                with suppress(RuntimeError):  # The interpreter is shutting down, or cannot start another thread.
                     outage.start()
             raise
 
 
 class _Outage(threading.Thread):
-    """The thread that probes. It does not keep the program from ending."""
+    """The thread that probes the cluster during an outage. It is a daemon thread, so it does not keep the process alive."""
 
     def __init__(self, breaker: CircuitBreaker, probe: Callable[[], object], reason: str) -> None:
         super().__init__(name="hraft outage", daemon=True)
@@ -52,12 +54,14 @@ class _Outage(threading.Thread):
         self._process_id = os.getpid()
 
     def is_lasting(self) -> bool:
-        # A forked process finds out for itself. uWSGI forks without telling `threading`, and gevent copies its greenlets.
+        # A forked child does not inherit the outage, but detects it by itself. `is_alive` alone could be true in the child: uWSGI
+        # forks without notifying `threading`, and gevent's greenlets survive a fork.
         return self._process_id == os.getpid() and self.is_alive()
 
     def run(self) -> None:
         """Probe until the cluster responds."""
-        # Any other error, such as a refused login, ends the outage, so that the next call raises it to the program.
+        # An error that does not indicate an outage, such as a rejected login, also ends the probing. The next call then raises
+        # that error to the application.
         with suppress(Exception):
             while self._is_needed():
                 try:
@@ -70,11 +74,14 @@ class _Outage(threading.Thread):
                 time.sleep(_PAUSE_SECONDS)
 
     def _is_needed(self) -> bool:
-        """Calls that fail together can each start a thread. Only the last one goes on."""
+        """Return whether this thread should keep probing.
+
+        Calls that fail at the same time can each start a thread. Only the last of these threads continues.
+        """
         breaker = self._breaker()
         return breaker is not None and breaker.outage is self and self.is_lasting()
 
 
 def _is_outage(error: ClientError) -> bool:
-    """Return whether a call has failed only after its retries, so that the next call would be slow, too."""
+    """Return whether `error` is one that the client raises only after all its retries, so the next call would be slow, too."""
     return isinstance(error, Unavailable | OutcomeUnknown) or (isinstance(error, Refused) and error.code == "split_brain")

@@ -1,1 +1,1 @@
-"""What `BlockingClient` returns: further handles on the working objects of watches, recipes and mirrors."""
+"""The objects that `BlockingClient` returns: blocking versions of watches, leases, locks, elections, jobs and mirrors."""

@@ -1,6 +1,7 @@
-"""Gives clients, watches and mirrors new working parts in a child process. That makes no connection.
+"""Makes clients, watches and mirrors usable after a fork, by replacing their internal state in the child process.
 
-Locks, elections and jobs need nothing: each acquisition begins at the client, and one of the parent does not count.
+Replacing the state opens no connection. Locks, elections and jobs need no such step: each acquisition starts afresh from the
+client, and the child ignores acquisitions of its parent.
 """
 
 from __future__ import annotations
@@ -13,35 +14,44 @@ from hraft.client.drivers.descriptors import leave_sockets_to_parent
 
 
 class Inherited:
-    """An object that a child process can use."""
+    """The base class of objects that a forked child process can keep using."""
 
     def _follow_forks(self) -> None:
-        """Call this when the object is complete."""
-        # The callback runs no Python code, in which an exception of a signal handler would be lost.
+        """Register this object, so that `_after_fork` is called after each fork. Call this once it is fully initialized."""
+        # The weakref callback is the built-in `dict.pop` on purpose. A signal handler could run inside a callback written in
+        # Python, and Python would then swallow the handler's exception.
         _objects[ref(self, _objects.pop)] = None
 
     def _after_fork(self) -> None:
-        """Replace the parts that belong to the parent, and keep all that the program has set."""
+        """In the child process, replace the state that belongs to the parent. Keep everything that the application has set."""
         raise NotImplementedError
 
 
-#: In the order of their creation, so each client comes before its watches and mirrors.
+#: The objects to update after a fork. They are in creation order, so each client is updated before its watches and mirrors.
 _objects: dict[ref[Inherited], None] = {}
-#: The process that they belong to.
+#: The process that `_objects` belong to. If it differs from `os.getpid()`, there was a fork that has not been handled yet.
 _process_id = os.getpid()
-#: A lock for each process, because a child may inherit that of its parent while it is held.
+#: The lock for handling a fork, by process id. Each process needs its own, because a child may inherit its parent's lock in the
+#: locked state.
 _forking: dict[int, threading.Lock] = {}
 
 
 def living_objects() -> list[Inherited]:
-    """Return the objects of this process. In a child that has not used the client since a fork without hooks, there are none."""
+    """Return the registered clients, watches and mirrors that still exist.
+
+    The list is empty in a child that was forked without Python's fork hooks and has not used a client since, because the objects
+    there still belong to the parent.
+    """
     if _process_id != os.getpid():
         return []
     return [each for reference in _objects.copy() if (each := reference()) is not None]
 
 
 def check_process() -> None:
-    """Notice a fork. Each call does that, because uWSGI forks without running the hooks of Python."""
+    """If the process has forked, update all registered objects for use in the child.
+
+    Every client call runs this check, because uWSGI forks without running Python's fork hooks.
+    """
     global _process_id
     if _process_id != os.getpid():
         with _forking.setdefault(os.getpid(), threading.Lock()):

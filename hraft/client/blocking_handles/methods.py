@@ -38,7 +38,7 @@ def blocking(method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]) -> C
 
 
 def ending(method: Callable[[Any], Coroutine[Any, Any, None]]) -> Callable[[Any], None]:
-    """Like `blocking`, for a method that closes or releases something."""
+    """Like `blocking`, but for a method that closes or releases something, which signal handlers and destructors may call."""
 
     @functools.wraps(method)
     def call(self: Any, /) -> None:
@@ -49,7 +49,10 @@ def ending(method: Callable[[Any], Coroutine[Any, Any, None]]) -> Callable[[Any]
 
 
 def wrapping(kind: Callable[[Callable[[], W]], T], method: Callable[Concatenate[Any, P], W]) -> Callable[Concatenate[Any, P], T]:
-    """Wrap the result of a method of the wrapped object, with the same arguments and docstring."""
+    """Turn a factory method of the wrapped object into one that returns the blocking class `kind`.
+
+    The new method has the same arguments and docstring. `kind` is called with a function that calls the original `method`.
+    """
 
     @functools.wraps(method)
     def call(self: Any, /, *arguments: P.args, **options: P.kwargs) -> T:
@@ -60,7 +63,10 @@ def wrapping(kind: Callable[[Callable[[], W]], T], method: Callable[Concatenate[
 
 
 def run_in(scope: Scope, acquire: Callable[[Scope], Coroutine[Any, Any, T]]) -> T:
-    """Return the result of an acquisition. If the program gets an exception instead, even in the last step, it holds nothing."""
+    """Run `acquire(scope)`, blocking until it is done, and return its result.
+
+    After any exception, even one that a signal handler raises at the last moment, the scope is ended, so that no lock stays held.
+    """
     try:
         return run(acquire(scope))
     except BaseException:
@@ -69,14 +75,17 @@ def run_in(scope: Scope, acquire: Callable[[Scope], Coroutine[Any, Any, T]]) -> 
 
 
 def check_place() -> None:
-    """Raise RuntimeError where blocking would stop an event loop."""
+    """Prepare for a blocking call: handle a fork, and raise RuntimeError if the call would block an event loop."""
     check_process()
     if problem := blocked_loop():
         raise RuntimeError(f"BlockingClient would block {problem}")
 
 
 def blocked_loop() -> str:
-    """Describe the event loop of this thread and the way out, or return "". In a notebook, blocking is harmless."""
+    """Return the part of an error message that names this thread's event loop and what to use instead of blocking it.
+
+    Return "" if the thread runs no event loop. The asyncio loop of a notebook does not count, because blocking is harmless there.
+    """
     if in_asyncio_task() and not hasattr(builtins, "__IPYTHON__"):
         return "the event loop of asyncio: use AsyncioClient, or asyncio.to_thread"
     reactor: Any = sys.modules.get("twisted.internet.reactor")

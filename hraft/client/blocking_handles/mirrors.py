@@ -1,4 +1,7 @@
-"""The blocking mirrors, which load in a thread, and whose first read waits for their content."""
+"""The mirrors of `BlockingClient`: local copies of the keys below a prefix.
+
+A background thread loads the keys and keeps them up to date. The first read waits until they are loaded.
+"""
 
 from __future__ import annotations
 
@@ -30,26 +33,34 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-#: How long the first read of a mirror that has loaded in the background waits for the latest writes.
+#: The first read of a mirror that has loaded in the background waits this long to catch up with the latest writes.
 _FIRST_SYNC_SECONDS = 1.0
-#: How much longer than for a node that read waits for the mirror to turn to its cache.
+#: If no node has responded in time, the first read waits this much longer for the mirror to load its cache file.
 _CACHE_SECONDS = 3.0
-#: How much longer than for a node `sync` waits for the validators of a model.
+#: `sync` waits this long beyond its deadline for a node, to let a typed mirror run the validators of its model.
 _CONVERSION_SECONDS = 10.0
-#: A child that does not read a mirror connects after this time. By then, a daemon has forked again and closed its descriptors.
+#: After a fork, a mirror that the child does not read waits this long before it connects. The delay lets a process that
+#: daemonizes fork again and close its file descriptors first.
 _AFTER_FORK_SECONDS = 1.0
-#: How long the first read in a child waits for a node, before it takes the content of the parent.
+#: After a fork, the child's first read of a mirror waits this long for a node. Then it uses the content inherited from the
+#: parent.
 _INHERITED_SECONDS = 0.25
-#: The same wait if the parent had no thread for the mirror, so that its content can be very old.
+#: Replaces `_INHERITED_SECONDS` if the parent had no thread that updated the mirror, because the inherited content can then be
+#: very old.
 _OLD_CONTENT_SECONDS = 3.0
-#: In a mirror without a thread, a read loads the keys again after this time.
+#: A mirror without a background thread (under uWSGI) polls: a read reloads the keys if the last load is older than this.
 _POLL_INTERVAL_SECONDS = 1.0
-#: How long such a read waits for a node, and the interval after a failure. Otherwise an outage would delay most requests.
+#: How long a read that polls waits for a node, and how long the mirror does not poll after a failure. Without these limits, an
+#: outage would delay most of the application's requests.
 _POLL_TIMEOUT_SECONDS, _POLL_RETRY_SECONDS = 1.0, 10.0
 
 
 class BlockingSlot(FollowerSlot[F], Inherited):
-    """Starts the follower of a blocking mirror, and waits for it."""
+    """Holds the `Follower` that keeps a blocking mirror up to date, starts it, and makes reads wait for its first content.
+
+    The follower normally runs in a background thread. Where uWSGI allows no thread, reads poll instead: they load the keys in the
+    calling thread. After a fork, the child gets a new follower, which begins with the parent's content.
+    """
 
     def __init__(self, create: Callable[[], F]) -> None:
         super().__init__(create)
@@ -63,26 +74,31 @@ class BlockingSlot(FollowerSlot[F], Inherited):
         self._follow_forks()
 
     def renew(self) -> F:
-        """Replace the follower by one that has not begun, and decide whether it can have a thread."""
-        #: Whether the program has read the mirror, and until when reads wait for its first content.
+        """Replace the follower with a new one that is not started yet, and decide whether it can run in a thread."""
+        #: Whether the application has read the mirror, so that further reads need not wait.
         self._is_read = False
+        #: The deadline that all reads share while they wait for the mirror's first content. The first such read sets it.
         self._first_reading_deadline: float | None = None
         self._next_poll_at = self._next_cache_write_at = -inf
         follower = super().renew()
-        #: Whether reads load the keys, because uWSGI allows no thread in this process. Threads do run during a request, so a
-        #: mirror with `on_change` that a request creates gets its thread.
+        #: Whether each read polls for the keys, because uWSGI allows no background thread in this process. uWSGI does run threads
+        #: during a request, so a mirror with `on_change` that is created in a request still gets a thread.
         self.is_polling = uwsgi.will_fork() or (uwsgi.lacks_threads() and not follower.has_callback)
         return follower
 
     def start(self, delay_seconds: float = 0.0) -> None:
-        """Load the keys, and follow their changes, in a thread."""
+        """Start the thread that loads the keys and follows their changes, unless this mirror polls.
+
+        A uWSGI process that has yet to fork starts no thread, but arranges for each worker to start one.
+        """
         self.keep_alive()
         if not self.is_polling:
             self.follower.start(delay_seconds)
         elif uwsgi.will_fork():
             uwsgi.call_after_fork(_start_in_worker)
             if self.follower.has_callback and self.follower.pairs is None:
-                # A worker can be forked much later. Its `on_change` must get all changes since the import.
+                # Load the keys now, as the baseline for `on_change`. A worker can be forked much later, and its `on_change` must
+                # get all changes since the application was imported.
                 self._load(self.follower.scope.driver.seconds() + _POLL_TIMEOUT_SECONDS)
 
     def _after_fork(self) -> None:
@@ -94,7 +110,8 @@ class BlockingSlot(FollowerSlot[F], Inherited):
             if had_no_thread:
                 self._inherited_seconds = _OLD_CONTENT_SECONDS
                 follower.has_old_content = follower.has_inherited
-            # A block belongs to the parent. Its `on_change` must not run in each process of a pool that never uses the mirror.
+            # Do not start a mirror that the parent uses in a `with` block until the child reads it. Otherwise its `on_change`
+            # would run in every process of a pool, even if the pool never uses the mirror.
             if not self.has_block:
                 self.start(0.0 if had_no_thread else _AFTER_FORK_SECONDS)
 
@@ -103,14 +120,22 @@ class BlockingSlot(FollowerSlot[F], Inherited):
         return self.follower.scope
 
     def _move(self) -> None:
-        """See `isolation.Movable`. The mirror loads when it is read, unless the application waits for its changes."""
+        """Reset the mirror when the pytest plugin switches clients to another node (see `isolation.Movable`).
+
+        Normally the mirror then loads on its next read. A mirror with `on_change` that outlives single tests starts at once,
+        because the application waits for its changes.
+        """
         follower = self.renew()
         if follower.has_callback and isolation.is_lasting(self):
             self.start()
-            run(follower.attempted.wait(limits.CLIENT_DEADLINE_SECONDS))  # So the first write of the test is a change.
+            # Wait for the initial load, so that the test's first write is reported as a change.
+            run(follower.attempted.wait(limits.CLIENT_DEADLINE_SECONDS))
 
     def begun(self, timeout_seconds: float | None = None) -> F:
-        """Return the follower when it has its content. Without a timeout, all reads together wait for one deadline."""
+        """Wait until the mirror has its first content, and return its follower.
+
+        Without `timeout_seconds`, all reads share one deadline, so that each of them does not wait anew during an outage.
+        """
         check_process()
         follower = self.follower
         if self._is_read:
@@ -128,14 +153,15 @@ class BlockingSlot(FollowerSlot[F], Inherited):
         if not _wait_for_content(follower, began_at, self._content_deadline(began_at, timeout_seconds)):
             return follower
         self._is_read = True
-        # A program that writes, and then reads the mirror for the first time, expects its write. In an outage, there is none.
+        # Catch up before the first read, because an application that has just written a key expects to see its write. Skip this
+        # during an outage, when no write can have succeeded.
         if follower.has_read and not follower.is_cut_off(_FIRST_SYNC_SECONDS):
             with suppress(ClientError):
                 _sync(follower, min(caller.deadline(_FIRST_SYNC_SECONDS), began_at + caller.timeouts.deadline_seconds))
         return follower
 
     def _content_deadline(self, now: float, timeout_seconds: float | None) -> float:
-        """Return until when a read waits for the first content."""
+        """Return the deadline until which a read waits for the mirror's first content."""
         if timeout_seconds is not None:
             return now + timeout_seconds
         if self._first_reading_deadline is None:
@@ -144,19 +170,20 @@ class BlockingSlot(FollowerSlot[F], Inherited):
         return self._first_reading_deadline
 
     def _poll(self, timeout_seconds: float | None) -> F:
-        """Like `begun`, for a mirror without a thread: load the keys in the calling thread if they are missing or old."""
+        """Implement `begun` for a mirror without a thread: load the keys in the calling thread if they are missing or old."""
         follower = self.follower
         now = follower.scope.driver.seconds()
         deadline = -inf
         if follower.pairs is None and follower.refusal is None:
             deadline = self._content_deadline(now, timeout_seconds)
-        # A change would start a thread for `on_change`. The workers deliver the changes instead.
+        # Do not reload a mirror that has `on_change`, because a change would start a thread for that callback. The uWSGI workers
+        # deliver the changes instead.
         if now >= self._next_poll_at and (follower.pairs is None or not follower.has_callback):
             deadline = max(deadline, now + _POLL_TIMEOUT_SECONDS)
         if deadline > now and follower.scope.reason is None:
             self._load(deadline)
         if follower.pairs is None:
-            follower.cache_tried.set()  # No thread is reading the cache.
+            follower.cache_tried.set()  # No thread is loading the cache file, so there is no need to wait for that.
             _wait_for_content(follower, now, now)
         return follower
 
@@ -164,7 +191,7 @@ class BlockingSlot(FollowerSlot[F], Inherited):
         follower = self.follower
         seconds = follower.scope.driver.seconds
         earlier_pairs = follower.pairs
-        self._next_poll_at = deadline  # A log handler may read the mirror during the load.
+        self._next_poll_at = deadline  # Prevent a nested load: a log handler may read the mirror during this one.
         pause_seconds = _POLL_RETRY_SECONDS
         try:
             with uwsgi.forbidding_threads():
@@ -182,12 +209,15 @@ class BlockingSlot(FollowerSlot[F], Inherited):
 
 
 def _is_at_module_level() -> bool:
-    """Return whether the present call comes from the code of a module, as during an import, and not from a request."""
+    """Return whether the current call comes from module-level code, as during an import, and not from a request handler."""
     return any(frame.f_code.co_name == "<module>" for frame, _ in walk_stack(None))
 
 
 def _start_in_worker() -> None:
-    """Start the mirrors in a new uWSGI worker. Without a master, worker 1 is the process that has created them."""
+    """Start the mirrors' threads in a new uWSGI worker.
+
+    If uWSGI runs without a master process, the process that created the mirrors becomes worker 1 itself, without a fork.
+    """
     check_process()
     for slot in living_objects():
         if isinstance(slot, BlockingSlot) and slot.is_polling and not uwsgi.lacks_threads():
@@ -196,14 +226,18 @@ def _start_in_worker() -> None:
 
 
 def _wait_for_content(follower: Follower, now: float, until: float) -> bool:
-    """Return False if the program has closed the mirror before it had any content. Raises Unavailable, Refused, Closed."""
+    """Wait until the mirror has content or the time `until` has come, and return True if it has content.
+
+    Return False if the application has closed the mirror before it had any content. In other cases without content, raise
+    Unavailable, Refused or Closed.
+    """
     run(follower.attempted.wait(max(0.0, until - now)))
     if follower.pairs is None and follower.cache is not None:
         run(follower.cache_tried.wait(min(until - follower.scope.driver.seconds(), 0.0) + _CACHE_SECONDS))
     if follower.pairs is not None:
         return True
     if follower.refusal is not None:
-        raise copy(follower.refusal)  # The traceback of one object would grow with each read.
+        raise copy(follower.refusal)  # Raise a copy, or the traceback of the stored exception would grow with each read.
     if follower.scope.reason is RELEASED:
         return False
     follower.scope.check()
@@ -212,7 +246,10 @@ def _wait_for_content(follower: Follower, now: float, until: float) -> bool:
 
 
 def _sync(follower: Follower, deadline: float) -> None:
-    """Bring a mirror up to date in another thread: an exception of a signal handler would leave its copy half changed."""
+    """Bring a mirror up to date, and wait for that. Raises Unavailable after a timeout.
+
+    The update runs in another thread, because an exception from a signal handler could leave the mirror half updated.
+    """
     done: list[None] = []
     driver = follower.scope.driver
     driver.shielded(lambda: done.append(run(follower.sync(deadline))), deadline - driver.seconds() + _CONVERSION_SECONDS)
@@ -222,7 +259,10 @@ def _sync(follower: Follower, deadline: float) -> None:
 
 @atexit.register
 def _write_caches() -> None:
-    """A mirror in a module is never closed, and its threads end with the program."""
+    """Write the cache files of all open mirrors when the process exits.
+
+    A module-level mirror is never closed, and its threads simply stop with the process.
+    """
     for slot in living_objects():
         if not isinstance(slot, BlockingSlot) or slot.is_polling:  # A polling mirror writes its cache when it loads.
             continue
@@ -238,16 +278,20 @@ class _BlockingMirror(MirrorHandle[F]):
 
     @property
     def age_seconds(self) -> float:
-        """The time since a node has confirmed that the mirror is current. Without changes, that happens every 15 s.
+        """The seconds since a node last confirmed that the mirror is current. Without changes, a node confirms every 15 s.
 
-        It is infinite if the mirror could not load yet, or has begun with a cache from before the clock went back.
+        The age is infinite if the mirror has not loaded yet. It is also infinite if the mirror has started from a cache file, and
+        the clock was set back after that file was written.
         """
         with suppress(ClientError):
             self._slot.begun()
         return self._slot.follower.age_seconds
 
     def sync(self) -> None:
-        """Return when the mirror has every write that was acknowledged before. Raises Unavailable, Refused, Closed."""
+        """Wait until the mirror contains every write that was acknowledged before this call.
+
+        Raises Unavailable, Refused or Closed.
+        """
         check_place()
         caller = self._slot.follower.caller
         deadline = caller.deadline()
@@ -256,9 +300,9 @@ class _BlockingMirror(MirrorHandle[F]):
             _sync(follower, deadline)
 
     def close(self) -> None:
-        """Stop following the changes. The content remains.
+        """Stop following changes. The mirror keeps its content, and can still be read.
 
-        This does not wait for a change that the thread of the mirror is applying, for example in a slow validator.
+        If the mirror's thread is applying a change, for example in a slow validator, this does not wait for it.
         """
         check_process()
         self._slot.follower.close()
@@ -270,7 +314,7 @@ class _BlockingMirror(MirrorHandle[F]):
             slot.follower.scope.end_with(block_of(self))
             slot.begun(slot.follower.start_timeout_seconds).check_start()
         except BaseException:
-            # Nothing goes on in the background, and the program can try again with this object.
+            # Stop the background work, and reset the mirror so that the application can retry with the same object.
             if slot.follower.scope.reason is None:
                 self.close()
                 slot.renew()
@@ -285,11 +329,13 @@ class _BlockingMirror(MirrorHandle[F]):
 class BlockingMirror(_BlockingMirror[Follower], KeysHandle):
     """A blocking Mirror, which a thread loads and keeps up to date. Any thread or event loop can read it.
 
-    Without a `with` block, it also runs in each forked process; with one, only in those that read it. A child begins with the
-    content of its parent. Until it has loaded, reads wait for up to the deadline of the client; after that, they raise
-    Unavailable at once.
+    Until the mirror has loaded, reads wait for it, at most for the client's deadline. If that deadline passes without content,
+    further reads raise Unavailable at once.
+
+    After a fork, the child process begins with its parent's content. A mirror without a `with` block keeps updating in every
+    child. A mirror with a `with` block updates only in children that read it.
     """
 
 
 class BlockingTypedMirror(_BlockingMirror[TypedFollower[T]], SettingsHandle[T]):
-    """A blocking TypedMirror. It begins like a BlockingMirror."""
+    """A blocking TypedMirror. It loads its content like a BlockingMirror."""

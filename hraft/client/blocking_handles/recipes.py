@@ -106,12 +106,18 @@ class BlockingElection(Wrapper[LeaderElection], ElectionHandle):
     leader = blocking(LeaderElection.leader)
 
     def campaign(self, value: str | bytes, timeout_seconds: float | None = None) -> Fence:
-        """Wait to become the leader, and proclaim `value`. Raises the errors of `Lock.acquire`."""
+        """Wait to become the leader, publish `value` to observers, and return the fencing token.
+
+        Raises the same errors as `Lock.acquire`.
+        """
         check_place()
         return run_in(self._contender.new_scope(timeout_seconds), partial(self._campaign, value=value))
 
     def observe(self) -> _BlockingObservation:
-        """Iterate over the leaders and the values that they proclaim, beginning with the current one. `with` closes it."""
+        """Return an iterator that yields the current leader, and then each change of the leader or of its value.
+
+        Use it in a `with` block to close it.
+        """
         return _BlockingObservation(self._contender.client, self._contender.name)
 
 

@@ -1,4 +1,4 @@
-"""`BlockingWatch`: a watch for `with` and `for`."""
+"""`BlockingWatch`: a blocking iterator over the changes of keys, which is also a context manager."""
 
 from __future__ import annotations
 
@@ -20,14 +20,17 @@ if TYPE_CHECKING:
 class BlockingWatch(Wrapper[Watch], Inherited, Iterator[Change]):
     """A blocking Watch, for `with` and `for`. `close` can be called in any thread.
 
-    Without `since`, it begins with its `with` block, or without a block when it is created.
+    Without `since`, the watch reports the changes from the start of its `with` block. If it has no `with` block, it reports the
+    changes from its creation.
     """
 
     def __init__(self, create: Callable[[], Watch]) -> None:
         self._create = create
         self._open()
         self._follow_forks()
-        if not blocked_loop():  # A server may import a module in its event loop, and use the watch in a thread.
+        # Record the revision at which the watch begins. In an event loop, skip this blocking call instead of raising an error: a
+        # server may import the module that creates the watch in its event loop, and use the watch in a thread.
+        if not blocked_loop():
             run(self._stream.mark())
 
     def _open(self) -> None:
@@ -41,11 +44,11 @@ class BlockingWatch(Wrapper[Watch], Inherited, Iterator[Change]):
 
     @property
     def revision(self) -> int | None:
-        """All changes up to this revision were delivered."""
+        """The revision up to which all changes have been delivered."""
         return self._stream.revision
 
     def close(self) -> None:
-        """Close the connection. A thread that waits for a change gets the end of the iteration."""
+        """Close the connection. If a thread is waiting for a change, its iteration ends."""
         self._stream.close()
 
     def __enter__(self) -> Self:

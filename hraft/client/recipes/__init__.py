@@ -1,1 +1,1 @@
-"""What programs hold: leases, and the locks, elections and jobs that are built on them."""
+"""Coordination recipes of the client: leases, and the locks, elections and run-once jobs that are built on leases."""

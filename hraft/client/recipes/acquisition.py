@@ -1,4 +1,4 @@
-"""`Acquisition`: one attempt to get a lock, and the time for which it is then held."""
+"""`Acquisition`: one use of a lock, from the start of the wait until the lock is released or lost."""
 
 from __future__ import annotations
 
@@ -22,25 +22,30 @@ from hraft.client.routing.scope import ABANDONED, DROPPED, RELEASED, Scope
 from hraft.client.transactions import Compare, Comparison, Fence, Get, Operation, Put, Txn
 from hraft.lock_keys import LockHolder, read_holder, write_holder
 
-#: After this time, a client that waits for a lock says who holds it.
+#: After waiting this long for a lock, the client logs who holds the lock.
 _MOMENT_SECONDS = 1.0
-#: A lock that is released within this time is not worth a write that says since when it was held.
+#: A client that had to wait for a lock writes the time of the acquisition into its lock key after this delay. The delay saves
+#: that write for locks that are held only briefly.
 _BRIEF_SECONDS = 0.1
-#: A message looks for the holder among so many keys with the oldest leases, for so long.
+#: To name the holder in a log or error message, the client reads at most `_MESSAGE_KEYS_COUNT` queue keys (those with the oldest
+#: leases), and waits at most `_MESSAGE_SECONDS` for them.
 _MESSAGE_KEYS_COUNT, _MESSAGE_SECONDS = 8, 2.0
-#: How long a waiter that is interrupted tries to leave the queue, before that goes on in the background.
+#: If the wait for a lock is interrupted (by Ctrl-C or a cancellation), the client waits this long for its key to be removed from
+#: the queue. After that, the removal continues in the background.
 _INTERRUPTED_SECONDS = 0.5
 
 
 class _ThreadLocks(threading.local):
-    """The blocking locks that the present thread has acquired."""
+    """The locks that the current thread has acquired with a blocking client, to warn if the thread waits for itself."""
 
     def __init__(self) -> None:
-        #: The prefix of each lock, by its lease. The entry of a released lock lasts until its lease is freed.
+        #: Maps the lease of each lock to the lock's key prefix. A released lock stays here until its `LeaseKeeper` is
+        #: garbage-collected.
         self._prefixes: dict[ref[LeaseKeeper], bytes] = {}
 
     def add(self, lease: LeaseKeeper, prefix: bytes) -> None:
-        # The callback runs no Python code, in which an exception of a signal handler would be lost.
+        # The weakref callback is the built-in `dict.pop` on purpose. A signal handler could run inside a callback written in
+        # Python, and Python would then swallow the handler's exception.
         self._prefixes[ref(lease, self._prefixes.pop)] = prefix
 
     def leases(self, prefix: bytes) -> list[ref[LeaseKeeper]]:
@@ -51,30 +56,34 @@ _thread_locks = _ThreadLocks()
 
 
 class Terms(Struct, frozen=True):
-    """What is to be acquired."""
+    """The parameters of an acquisition: which lock to acquire, and what to store in the client's key in the lock's queue."""
 
-    #: For messages.
+    #: The name of the lock, quoted for log and error messages.
     name: str
     prefix: bytes
     ttl_seconds: int
     limit: int
-    #: Describes this program in its key. Without that, the key has `value`.
+    #: Returns the description of this process (host, user, program) to store in its queue key. If None, `value` is stored.
     describe: Callable[[], LockHolder] | None
     value: bytes
-    #: Called with a sentence if the lock is held by another client for more than a moment.
+    #: Called with a message that names the holder, if the client has to wait for the lock for more than a moment.
     tell: Callable[[str], object]
 
 
 class Acquisition:
-    """It shares its scope with its lease, so whatever ends one of them ends both."""
+    """One use of a lock: gets a lease, joins the lock's queue, waits for its turn, and holds the lock until the release.
+
+    The acquisition and its lease share one `Scope` (a cancellation scope), so ending either of them also ends the other.
+    """
 
     def __init__(self, client: ScopedCalls, scope: Scope, terms: Terms) -> None:
         self._client = client
         self._terms = terms
         self.scope = scope
         self.process_id = os.getpid()
-        #: None until the lease is granted, and until it is this client's turn.
+        #: None until the cluster has granted the lease.
         self.lease: LeaseKeeper | None = None
+        #: The fencing token. None until the lock is acquired.
         self.fence: Fence | None = None
         self._may_wait_for_etcd = self._is_released = False
 
@@ -83,7 +92,10 @@ class Acquisition:
         return self.fence is not None and self.lease is not None and self.lease.is_held
 
     async def acquire(self) -> tuple[Fence, LeaseKeeper]:
-        """Wait for the turn, until the timeout of the scope. After an error, nothing is held. See `Lock.acquire`."""
+        """Wait for the lock until the scope's timeout, and return the fencing token and the lease.
+
+        After an error, the lock is not held. See `Lock.acquire` for the errors.
+        """
         try:
             return await self._acquire()
         except ClientError as error:
@@ -100,7 +112,10 @@ class Acquisition:
             raise
 
     async def _explain(self, error: ClientError) -> ClientError:
-        """Return the error for the program. If the scope has ended, `error` is only a consequence of that."""
+        """Return the exception that `acquire` raises to the application in place of `error`.
+
+        If the scope has ended, `error` is only a consequence, so the exception reports why the scope has ended.
+        """
         name, cause = self._terms.name, self.scope.reason or error
         if isinstance(cause, LockTimeout):
             return LockTimeout(f"the lock {name} is held by {await self._holder(self.scope) or 'another client'}")
@@ -112,7 +127,7 @@ class Acquisition:
     async def _acquire(self) -> tuple[Fence, LeaseKeeper]:
         terms, scope = self._terms, self.scope
         lease = self.lease = await grant_lease(self._client, terms.ttl_seconds, scope)
-        lease.revoke_at_close(True)  # Its key would block the queue.
+        lease.revoke_at_close(True)  # Otherwise the queue key of a closed client would block the other waiters.
         value = terms.value if terms.describe is None else write_holder(terms.describe(), terms.limit)
         waiting = scope.child()
         limit = None if terms.describe is None else terms.limit
@@ -125,7 +140,9 @@ class Acquisition:
                 raise LockTimeout
             scope.driver.start(partial(self._say_waiting, waiting, _thread_locks.leases(terms.prefix)))
             if scope.timeout_at < inf:
-                waiting.timeout_at = inf  # Behind another client, the timeout means LockTimeout, also in an outage.
+                # Another client is ahead, so a timeout must raise LockTimeout, even during an outage. Therefore the calls get no
+                # timeout of their own, and `_time_out` ends the wait.
+                waiting.timeout_at = inf
                 scope.driver.start(partial(_time_out, waiting, scope.timeout_at))
         await entry.wait_for_turn(fence)
         waiting.end(RELEASED)
@@ -139,38 +156,45 @@ class Acquisition:
         return fence, lease
 
     async def release(self) -> None:
-        """End the wait, or give the lock back."""
+        """Release the lock, or stop waiting for it."""
         self._is_released = True
         if (lease := self.lease) is None:
             self.scope.end(ABANDONED)
             return
-        # After a pause, the program can get here before the renewal notices the loss. That calls no callback, which might
-        # acquire the lock again, or cancel the code after the release.
+        # If the process was paused, the lease can have expired without the background renewal having noticed yet. Such a late
+        # release only logs a warning. It calls no `on_lost` callback, because a callback might acquire the lock again, or cancel
+        # the code that follows the release.
         is_late = self.fence is not None and self.scope.reason is None and lease.is_here and lease.remaining_seconds <= 0
         await lease.revoke()
         if is_late:
             self.scope.log.write("warning", "lost the lock %s before its release: its lease had run out", self._terms.name)
 
     async def confirm(self) -> bool:
-        """Return False if the lock was lost. It may have been taken away since the last renewal."""
+        """Return False if the lock was lost.
+
+        This reads the lock key from the cluster, because the key may have been deleted since the last lease renewal.
+        """
         if self.lease is None or self._is_released or (self.is_held and await self.lease.has_key()):
             return not isinstance(self.scope.reason, LeaseLost)
         self.lease.lose()
         return False
 
     async def txn(self, then: Sequence[Operation], compare: Sequence[Comparison], otherwise: Sequence[Operation]) -> TxnResult:
-        """See `Lock.txn`."""
+        """Execute a transaction only if the lock is still held. See `Lock.txn`."""
         fence, lease = self.fence, self.lease
         assert fence is not None and lease is not None
         is_held = _is_held(fence, lease)
-        # The loss of the lock also selects `otherwise`. A nested transaction counts for the limits, so reads do without one.
+        # The `otherwise` branch also runs if the lock was lost. So if that branch writes, it is wrapped in a nested transaction
+        # that checks the lock again. A read-only branch is not wrapped, because nesting counts towards the size limits of a
+        # transaction.
         is_guarded = not all(isinstance(operation, Get) for operation in otherwise)
         guarded = [Txn(is_held, otherwise)] if is_guarded else otherwise
         try:
-            # Not in the scope: the program must learn the outcome of its write, even if the lock is lost meanwhile.
+            # This call runs outside `self.scope`, so that losing the lock does not cancel it. The application must get the
+            # outcome of its write in any case.
             done = await self._client.txn([*is_held, *compare], then, [Get(fence.key), *guarded])
         except LeaseNotFound as error:
-            if lease.is_held:  # Otherwise the error is about another lease, in `then`.
+            if lease.is_held:  # The lock's own lease is alive, so the error is about a lease used in `then`.
                 raise
             raise LockLost(f"the lock {self._terms.name} was lost, and nothing was done: {error}") from error
         if done.succeeded:
@@ -183,10 +207,10 @@ class Acquisition:
         results = done.results[1:]
         return TxnResult(False, done.revision, cast(TxnDone, results[0]).results if is_guarded else results)
 
-    # --- for people ------------------------------------------------------------------------------
+    # --- reporting the holder --------------------------------------------------------------------
 
     async def _say_since(self, fence: Fence, lease: LeaseKeeper, holder: LockHolder) -> None:
-        """Store since when the lock is held, after the client had to wait for it. Nothing depends on that."""
+        """After a wait for the lock, update the lock key with the time of the acquisition. This is only for display."""
         await self.scope.pause(_BRIEF_SECONDS)
         if lease.is_held:
             with suppress(ClientError):
@@ -194,13 +218,18 @@ class Acquisition:
                 await self._client.txn(_is_held(fence, lease), [put])
 
     async def _say_waiting(self, waiting: Scope, own_leases: list[ref[LeaseKeeper]]) -> None:
-        """Log who holds the lock. `own_leases` are those of earlier acquisitions by the waiting thread."""
+        """Log who holds the lock, if the wait lasts longer than a moment.
+
+        `own_leases` are the leases with which the waiting thread has acquired this lock before. They reveal a thread that waits
+        for itself.
+        """
         await waiting.pause(_MOMENT_SECONDS)
         holder = await self._holder(waiting) if waiting.reason is None else None
         if holder is None or waiting.reason is not None:
             return
         own_count = sum((lease := reference()) is not None and lease.is_held for reference in own_leases)
-        # The thread may hold a lock with this name in another cluster, so the process is compared, too.
+        # The thread's own leases may belong to a lock with the same name in another cluster. So also check that the holder has
+        # our process id.
         if own_count >= self._terms.limit and holder.process_id == self.process_id:
             text = (
                 "waiting for the lock %s, which this thread has already acquired: locks are not reentrant, so release "
@@ -211,7 +240,7 @@ class Acquisition:
             self._terms.tell(f"waiting for the lock {self._terms.name}, which is held by {holder}")
 
     async def _holder(self, scope: Scope) -> LockHolder | None:
-        """Return who holds the lock, without reading a long queue. None if that is not found out soon."""
+        """Return the holder of the lock, or None if it cannot be determined quickly. Reads only the start of the queue."""
         calls = self._client.within(scope.child(within_seconds=_MESSAGE_SECONDS, refused_seconds=0))
         try:
             page = await calls.get_many(self._terms.prefix, limit=_MESSAGE_KEYS_COUNT)
@@ -229,5 +258,6 @@ async def _time_out(waiting: Scope, timeout_at: float) -> None:
 
 
 def _is_held(fence: Fence, lease: LeaseKeeper) -> list[Comparison]:
-    # A key that was overwritten keeps its create_revision, but is no longer attached to the lease.
+    # Compare the lease as well as the fence: an overwritten key keeps its `create_revision`, but is no longer attached to the
+    # lease.
     return [fence.holds, Compare(fence.key).lease == lease.id]

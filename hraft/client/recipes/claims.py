@@ -1,4 +1,7 @@
-"""Who uses a lock object: one thread or task at a time, which is decided without a lock that an interruption could leave held."""
+"""Ensures that only one thread or task at a time uses a lock object.
+
+This works without a `threading.Lock`, because an exception from a signal handler could leave such a lock held.
+"""
 
 from __future__ import annotations
 
@@ -8,32 +11,40 @@ from hraft.client.routing.scope import Scope
 
 
 class User:
-    """A thread, a greenlet, a task of asyncio or a coroutine of Twisted. Each of these has its own context variables."""
+    """The identity of a caller: a thread, a greenlet, an asyncio task or a Twisted coroutine.
+
+    The identity is stored in a context variable, because each of these callers has its own context.
+    """
 
     _token: Token[User]
 
     def __init__(self, creator: object) -> None:
         self.name = object()
-        #: The name of the user whose task has started this one, as `asyncio.wait_for` does.
+        #: The `name` of the user that started this user's task. For example, `asyncio.wait_for` starts a task for its caller.
         self.creator = creator
-        #: The acquisition or the block because of which this user was just refused.
+        #: Set when this user was just refused a lock object that is in use: the scope of the acquisition or `with` block that was
+        #: using the object.
         self.refused_for: Scope | None = None
 
     def works_for(self, other: User | None) -> bool:
         return other is not None and other.name in (self.name, self.creator)
 
     def delegate(self) -> None:
-        """Let the calling thread work for this user, as a task does that the user has started."""
+        """Let the calling thread act on behalf of this user, as if it were a task that this user had started."""
         _user.set(self)
 
     @staticmethod
     def present() -> User:
-        """Return the user that calls this."""
+        """Return the `User` of the calling thread or task, and create it if necessary."""
         user = _user.get(None) or User(None)
         try:
-            _user.reset(user._token)  # This fails in a context that has only inherited the variable.
+            # `reset` fails in a new task that has only inherited the variable from its creator. That task then gets its own
+            # `User`.
+            _user.reset(user._token)
         except (AttributeError, ValueError, RuntimeError) as error:
-            if error.__traceback__ and error.__traceback__.tb_next:  # Only an exception of a signal handler has another frame.
+            # `reset` is written in C, so its errors have a single traceback frame. An exception with more frames comes from a
+            # signal handler, and must propagate.
+            if error.__traceback__ and error.__traceback__.tb_next:
                 raise
             user = User(user.name)
         user._token = _user.set(user)
@@ -44,14 +55,14 @@ _user: ContextVar[User] = ContextVar("hraft user")
 
 
 class Claims:
-    """Of all who ask, the first one has the claim until its scope ends."""
+    """Grants exclusive use of an object. The first scope that calls `take` has the claim until that scope ends."""
 
     def __init__(self) -> None:
         self._claims: dict[Scope, User] = {}
 
     @property
     def first(self) -> tuple[Scope, User] | tuple[None, None]:
-        """Who has the claim."""
+        """The scope and the user that have the claim, or (None, None) if the claim is free."""
         for scope, user in self._claims.copy().items():
             if scope.reason is None:
                 return scope, user
@@ -59,7 +70,7 @@ class Claims:
         return None, None
 
     def take(self, scope: Scope, user: User) -> bool:
-        """Return whether the scope has got the claim. Raises the reason of a scope that has ended."""
+        """Try to take the claim for `scope`, and return whether that succeeded. If `scope` has ended, raise its `reason`."""
         self._claims[scope] = user
         if self.first[0] is scope:
             return True

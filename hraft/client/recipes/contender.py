@@ -1,4 +1,7 @@
-"""`Contender`: one participant of a lock, with its acquisitions and blocks. Locks, elections and jobs are built on it."""
+"""`Contender`: the state behind a lock object, with its acquisitions and `with` blocks.
+
+Locks, elections and run-once jobs are all built on this class.
+"""
 
 from __future__ import annotations
 
@@ -27,15 +30,19 @@ from hraft.client.transactions import Comparison, Fence, Operation, Ttl, to_byte
 from hraft.lock_keys import LockHolder
 from hraft.operating_system.files import user_id
 
-# `getuser` would import it during the first `acquire`. Python can ignore the exception of a signal handler in an import.
-with suppress(ImportError):  # Windows has none.
+# Import `pwd` now, or `getpass.getuser` would import it during the first `acquire`. If a signal handler raises an exception
+# during an import, Python can swallow that exception.
+with suppress(ImportError):  # Windows has no `pwd` module.
     import pwd  # noqa: F401
 
 T = TypeVar("T")
 
 
 def this_program(description: str = "", program: str = "", now: Callable[[], float] = time.time) -> LockHolder:
-    """Return what other clients learn about this program: its name, but not its arguments, which may contain secrets."""
+    """Return the description of this process that other clients see when it holds a lock.
+
+    The description includes the program name, but not the command-line arguments, which may contain secrets.
+    """
     path = program or (sys.argv or [""])[0]
     if os.path.basename(path) == "__main__.py":  # python -m PACKAGE
         path = os.path.dirname(path)
@@ -49,7 +56,10 @@ def this_program(description: str = "", program: str = "", now: Callable[[], flo
 
 
 class Contender:
-    """Acquires a lock again and again, for one task or thread at a time. See `Lock` for the arguments and the rules."""
+    """One participant in a lock. It can acquire the lock repeatedly, for one task or thread at a time.
+
+    Each attempt creates a new `Acquisition`. See `Lock` for the arguments and the rules.
+    """
 
     def __init__(
         self,
@@ -64,11 +74,16 @@ class Contender:
         raise_if_lost: bool = False,
         describe: Callable[[str], LockHolder] = this_program,
     ) -> None:
-        """`kind` is a part of the name of its keys. `describe` returns what they say about this program."""
+        """Check the arguments.
+
+        `kind` ("lock" or "leader") becomes part of the key names in the queue. `describe` returns the description of this process
+        that a lock stores in its key.
+        """
         self.client = client
         self.name = to_bytes(name, "the name of a lock")
         self._ttl_seconds = to_seconds(ttl_seconds)
-        #: Describes this program. The key of an election has the proclaimed value instead.
+        #: Returns the description of this process for the lock key. None for an election, whose key stores the candidate's value
+        #: instead.
         self.describe = partial(describe, to_text(description, "description")) if kind == "lock" else None
         self.limit = to_integer(limit, "limit")
         if not 1 <= self.limit <= limits.LOCK_HOLDERS_COUNT:
@@ -80,34 +95,36 @@ class Contender:
             raise ValueError(f"timeout_seconds must be 0 or more, and not {timeout_seconds}; None waits without limit")
         self._timeout_seconds = timeout_seconds
         self._raises_if_lost = raise_if_lost
-        #: The callbacks of `on_lost` for each later acquisition.
+        #: Callbacks that were passed to `on_lost` while no acquisition was active. They apply to every future acquisition.
         self._callbacks: list[Callable[[], object]] = []
-        #: Called with a sentence if the lock is held by another client for more than a moment.
+        #: Called with a message that names the holder, if the client has to wait for the lock for more than a moment.
         self.tell: Callable[[str], object] = partial(calls_of(client).scope.log.write, "info", "%s")
         self.prefix = queue_prefix(self.name, kind)
         self._latest: Acquisition | None = None
-        #: One acquisition and one block at a time. A block lasts even if its lock is lost, so nobody lends it another fence.
+        #: This object allows one acquisition and one `with` block at a time. A `with` block stays active after its lock is lost.
+        #: This keeps another task from acquiring the lock through the same object, which would give the block a valid fencing
+        #: token again.
         self._acquisitions, self._blocks = Claims(), Claims()
 
     @property
     def calls(self) -> ScopedCalls:
-        """The present calls of the client."""
+        """The object through which the client sends its calls. A fork or the pytest plugin replaces it, so it is not cached."""
         return calls_of(self.client)
 
     @property
     def acquisition(self) -> Acquisition | None:
-        """The latest acquisition, until it is released. A child process has none of its parent's."""
+        """The latest acquisition, or None after its release. In a forked child, the parent's acquisition does not count."""
         latest = self._latest
         return latest if latest is not None and latest.process_id == os.getpid() else None
 
     @property
     def display_name(self) -> str:
-        """The name for messages."""
+        """The name of the lock, quoted for log and error messages."""
         return repr(self.name.decode("utf-8", "backslashreplace"))
 
     @property
     def is_held(self) -> bool:
-        """Whether the lock is held, as far as the client knows. Only `txn` and `put` are certain."""
+        """Whether the lock is held, according to the client's local state. Only `txn` and `put` check it in the cluster."""
         return (acquisition := self.acquisition) is not None and acquisition.is_held
 
     @property
@@ -129,7 +146,7 @@ class Contender:
         return acquisition.lease
 
     def on_lost(self, callback: Callable[[], object]) -> None:
-        """Call `callback` if the present acquisition is lost, or without one, if any later one is."""
+        """Call `callback` if the current acquisition is lost. If there is none, call it whenever a future one is lost."""
         acquisition = self.acquisition
         if acquisition is None or acquisition.lease is None or acquisition.scope.reason in (ABANDONED, DROPPED):
             self._callbacks.append(callback)
@@ -150,11 +167,14 @@ class Contender:
     # --- acquiring and releasing -----------------------------------------------------------------
 
     def new_scope(self, timeout_seconds: float | None = None) -> Scope:
-        """Return the scope for an acquisition or a block. Within a block, it ends with that."""
+        """Return a new cancellation scope for an acquisition or a `with` block.
+
+        If the caller is inside a `with` block of this object, the new scope ends together with that block.
+        """
         refuse_timedelta(timeout_seconds, "timeout_seconds")
         block, in_block = self._blocks.first
         scope = (block if block and User.present().works_for(in_block) else self.calls.scope).child()
-        if timeout_seconds is True:  # As for threading.Lock.
+        if timeout_seconds is True:  # The caller probably means `blocking=True`, as in `threading.Lock.acquire`.
             scope.log.write("warning", "acquire(True) waits for one second; pass no argument to wait for the lock")
         seconds = self._timeout_seconds if timeout_seconds is None else timeout_seconds
         scope.timeout_at = inf if seconds is None else scope.driver.seconds() + seconds
@@ -167,7 +187,9 @@ class Contender:
         try:
             await self._claim(acquisition)
             fence, lease = await acquisition.acquire()
-            if scope.driver.is_blocking:  # A callback may acquire the lock again for its block.
+            # The `on_lost` callbacks run in another thread. Let that thread act for the caller, so that a callback can acquire
+            # the lock again for the caller's `with` block.
+            if scope.driver.is_blocking:
                 lease.on_lost(User.present().delegate)
             lost = "lost the lock %s: its lease has ended, or its key was deleted"
             lease.on_lost(partial(scope.log.write, "warning", lost, terms.name))
@@ -180,7 +202,7 @@ class Contender:
             raise
 
     async def _claim(self, acquisition: Acquisition) -> None:
-        """Make this the present acquisition. Raises RuntimeError if the object is in use."""
+        """Make `acquisition` the current acquisition. Raises RuntimeError if this lock object is already in use."""
         user, (_, in_block), earlier = User.present(), self._blocks.first, self.acquisition
         if in_block is None or user.works_for(in_block):
             if earlier is not None and earlier.fence is not None and not earlier.is_held:
@@ -197,7 +219,11 @@ class Contender:
         return self._acquisitions.first if block[0] is None else block
 
     def _has_refused(self, user: User) -> bool:
-        """Return whether a release comes from a user that has not got this object. The next holder may have it by then."""
+        """Return whether `user`, which calls `release`, has had its `acquire` rejected because this object was in use.
+
+        Such a release, typically in a `finally` clause, must not release the lock of another task. The object may have passed to
+        yet another task since the rejection, so the exception that is being handled is checked, too.
+        """
         scope, holder = self._claimed
         if scope is None or holder is user:
             return False
@@ -215,7 +241,7 @@ class Contender:
         return error
 
     async def release(self) -> None:
-        """Give the lock back, unless the calling task or thread was refused this object."""
+        """Release the lock, unless the caller's own `acquire` was rejected because another task or thread uses this object."""
         if self._has_refused(User.present()):
             text = "the lock %s is not released, because another task or thread uses its object"
             self.calls.scope.log.write("warning", text, self.display_name)
@@ -223,12 +249,14 @@ class Contender:
             await self.give_back()
 
     async def give_back(self) -> None:
-        """Release the lock or leave its queue, for any task or thread."""
+        """Release the lock or leave its queue, regardless of which task or thread calls this."""
         if (acquisition := self.acquisition) is not None:
             try:
                 await acquisition.release()
             finally:
-                if acquisition.scope.reason is not None:  # Otherwise this was interrupted, and the program may repeat it.
+                # If the scope has not ended, the release was interrupted. Then keep the acquisition, so that the application can
+                # retry the release.
+                if acquisition.scope.reason is not None:
                     self._forget(acquisition)
 
     def _forget(self, acquisition: Acquisition) -> None:
@@ -241,15 +269,15 @@ class Contender:
         """Return the scope for a `with` block."""
         block, in_block = self._blocks.first
         if block is not None and self.acquisition is None and in_block is User.present():
-            block.end(ABANDONED)  # The program has called `release` in place of `__exit__`.
+            block.end(ABANDONED)  # The application has ended its previous block with `release` instead of `__exit__`.
         return self.new_scope()
 
     async def enter(self, block: Scope) -> Fence:
-        """Begin a block, and wait for the lock."""
+        """Begin a `with` block, and wait for the lock. `block` is a scope from `new_block`."""
         return await self.begin_block(block, lambda: self.acquire(block.child()))
 
     async def begin_block(self, block: Scope, begin: Callable[[], Awaitable[T]]) -> T:
-        """Begin a block, and return the result of `begin`. Raises RuntimeError if the object is in use."""
+        """Begin a `with` block, and return the result of `begin()`. Raises RuntimeError if this lock object is in use."""
         try:
             if not self._blocks.take(block, User.present()):
                 raise self._in_use()
@@ -259,7 +287,11 @@ class Contender:
             raise
 
     async def leave(self, has_failed: bool) -> None:
-        """End a block. Raises LockLost if that was requested, and does not hide another exception."""
+        """End a `with` block, and release the lock.
+
+        With the option `raise_if_lost`, raise LockLost if the lock was lost during the block. That check is skipped if the block
+        has raised an exception (`has_failed`), which LockLost would hide.
+        """
         (block, _), acquisition = self._blocks.first, self.acquisition
         try:
             is_checked = self._raises_if_lost and not has_failed

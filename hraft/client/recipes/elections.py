@@ -1,4 +1,4 @@
-"""`LeaderElection`: a lock whose key has the value that the leader has proclaimed."""
+"""`LeaderElection`: an election among clients. It is a lock whose key stores the value that the leader publishes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from hraft.client.transactions import Comparison, Fence, Operation, Put, to_byte
 from hraft.client.watch_stream import WatchStream
 from hraft.client.wire.encoding import prefix_query
 
-#: Allows a lock and an election with the same name.
+#: Part of the names of election keys. It differs from that of lock keys, so a lock and an election can have the same name.
 KIND = "leader"
 
 
@@ -28,7 +28,7 @@ class Incumbent(Struct, frozen=True):
     value: bytes
     fence: Fence
 
-    if not TYPE_CHECKING:  # A type checker must still report a missing attribute.
+    if not TYPE_CHECKING:  # Hide `__getattr__` from type checkers, or they would accept any attribute name.
 
         def __getattr__(self, name: str) -> NoReturn:
             advice = "; use `value.decode()`" if name == "text" else ""
@@ -36,14 +36,14 @@ class Incumbent(Struct, frozen=True):
 
 
 class ElectionHandle:
-    """What both forms of an election have."""
+    """The members that the async `LeaderElection` and `BlockingElection` have in common."""
 
     def __init__(self, contender: Contender) -> None:
         self._contender = contender
 
     @property
     def is_leader(self) -> bool:
-        """Whether this client is the leader, as far as it knows."""
+        """Whether this client is the leader, according to its local state."""
         return self._contender.is_held
 
     @property
@@ -52,10 +52,10 @@ class ElectionHandle:
         return self._contender.fence
 
     def on_lost(self, callback: Callable[[], object]) -> None:
-        """Call `callback` if the leadership is lost, but not when it is resigned. See `Lock.on_lost`."""
+        """Call `callback` if this client loses the leadership, but not if it resigns. See `Lock.on_lost`."""
         self._contender.on_lost(callback)
 
-    if not TYPE_CHECKING:  # A type checker must still report a missing attribute.
+    if not TYPE_CHECKING:  # Hide `__getattr__` from type checkers, or they would accept any attribute name.
 
         def __getattr__(self, name: str) -> NoReturn:
             advice = "; to write only as the leader, use `election.txn([Put(key, value)])`" if name == "put" else ""
@@ -64,7 +64,7 @@ class ElectionHandle:
     async def _campaign(self, scope: Scope, value: str | bytes) -> Fence:
         proclaimed = to_bytes(value, "a value")
         if not self._contender.is_held:
-            await self._contender.give_back()  # A new campaign replaces one that still waits.
+            await self._contender.give_back()  # Cancel any earlier campaign of this object that is still waiting.
         return await self._contender.acquire(scope, proclaimed)
 
 
@@ -72,11 +72,14 @@ class LeaderElection(ElectionHandle):
     """An election, for candidates and observers."""
 
     async def campaign(self, value: str | bytes, timeout_seconds: float | None = None) -> Fence:
-        """Wait to become the leader, and proclaim `value`. Raises the errors of `Lock.acquire`."""
+        """Wait to become the leader, publish `value` to observers, and return the fencing token.
+
+        Raises the same errors as `Lock.acquire`.
+        """
         return await self._campaign(self._contender.new_scope(timeout_seconds), value)
 
     async def proclaim(self, value: str | bytes) -> None:
-        """Proclaim another value without a new election. Raises LockLost."""
+        """Replace the leader's published value without a new election. Raises LockLost if this client is not the leader."""
         await self._contender.txn([Put(self.fence.key, value, self._contender.lease.id)])
 
     async def txn(self, then: Sequence[Operation], compare: Sequence[Comparison] = ()) -> TxnResult:
@@ -97,7 +100,10 @@ class LeaderElection(ElectionHandle):
 
 
 class ObservationHandle:
-    """What both forms of an observation have. Nothing in the client refers to it, so it ends with the last reference."""
+    """The common base of async and blocking observations, which follow the leader of an election through a watch.
+
+    The client holds no reference to this object, so the observation ends when the application drops its last reference.
+    """
 
     def __init__(self, client: Calls, name: str | bytes) -> None:
         self._client = client
@@ -105,7 +111,7 @@ class ObservationHandle:
         self._prefix = queue_prefix(name, KIND)
         self._watch: WatchStream | None = None
         self._candidates: dict[bytes, KeyValue] = {}
-        #: What the program has got last, if anything.
+        #: The leader that `_next` has returned last. None means "no leader", and `...` that nothing was returned yet.
         self._last: Incumbent | EllipsisType | None = ...
 
     def close(self) -> None:
@@ -113,7 +119,7 @@ class ObservationHandle:
         self._scope.end(RELEASED)
 
     async def _next(self) -> Incumbent | None:
-        """Wait for another leader or value. Raises StopAsyncIteration after `close`."""
+        """Wait until the leader or its value changes, and return the leader. Raises StopAsyncIteration after `close`."""
         if self._scope.reason is FORKED:
             self._scope, self._watch = calls_of(self._client).scope.child().end_with(self), None
         try:
@@ -138,13 +144,17 @@ class ObservationHandle:
             raise
 
     def _rewind(self, last: Incumbent | EllipsisType | None) -> None:
-        """After a step that was interrupted at any point, read all candidates again."""
+        """Recover from a `_next` call that was interrupted at any point, so that the next call rereads all candidates.
+
+        `last` is the value that `_last` had before the interrupted call.
+        """
         watch, self._watch, self._last = self._watch, None, last
         if watch is not None:
             watch.close()
 
     async def _read(self) -> None:
-        # The changes of an earlier revision would bring back candidates that have left, and make one of them seem to lead.
+        # Start the watch at the revision of this read. Replaying older changes would bring back candidates that have left, and
+        # one of them could be reported as the leader.
         calls = calls_of(self._client).within(self._scope)
         queue, revision = await read_queue(calls, self._prefix)
         self._candidates = {pair.key: pair for pair in queue}
@@ -159,9 +169,9 @@ class ObservationHandle:
 
 
 class Observation(ObservationHandle, AsyncIterator["Incumbent | None"]):
-    """An async iterator of the leaders and the values that they proclaim. It begins with the current one.
+    """An async iterator that yields the current leader, and then each change of the leader or of its value.
 
-    None means that there is no leader.
+    It yields None when there is no leader.
     """
 
     async def __aenter__(self) -> Observation:

@@ -1,7 +1,7 @@
-"""The keys `NAME/<lease>`, with which the clients of etcd and `POST /v3/lock/lock` hold a lock or wait for it.
+"""Finds the keys `NAME/<lease>`, with which etcd clients and `POST /v3/lock/lock` hold a lock or wait for it.
 
-Their range can also have any number of a program's own keys, such as `NAME/17`. If it has many keys, a node is asked for the
-holders instead, which it finds through the leases.
+The range of these keys can also contain any number of application keys, such as `NAME/17`. If the range is large, the client does
+not read it, but asks a node for the lock holders. The node finds them through their leases.
 """
 
 from __future__ import annotations
@@ -16,32 +16,34 @@ from hraft.client.results import KeyValue
 from hraft.client.wire.encoding import query_of, read_holders
 from hraft.client.wire.messages import Request
 
-#: A range with up to so many keys is read.
+#: If the range has at most this many keys, the client reads it directly instead of asking for the list of lock holders.
 _FEW_KEYS_COUNT = 100
-#: After this time without the list of holders, the range is read. Nodes of hraft 0.1 lack the list, and a proxy may refuse it.
+#: The timeout for fetching the list of lock holders. If that fails, the client reads the whole key range instead. Nodes of hraft
+#: 0.1 do not provide the list, and a proxy may reject the request.
 _HOLDERS_SECONDS = 3.0
 
 
 class EtcdEntries:
-    """Finds these keys of one lock, without their values."""
+    """Finds the keys with which etcd clients hold or wait for one lock. It does not read their values."""
 
     def __init__(self, client: ScopedCalls, name: bytes) -> None:
         self._client = client
         self._name = name
-        #: The id of a lease is in hexadecimal, without leading zeros.
+        #: The range of the keys `NAME/<lease id>`. The id is hexadecimal without leading zeros, so it begins with 1 to f.
         self.start, self.end = name + b"/1", name + b"/g"
-        #: The number of all keys in that range, when it was last seen.
+        #: The number of keys in the range, including application keys, when it was last read.
         self.keys_count = 0
 
     def among(self, pairs: Iterable[KeyValue]) -> list[KeyValue]:
-        """Return the entries among these keys, in the order of their arrival."""
+        """Return those of `pairs` that are lock keys of etcd clients, oldest first."""
         entries = [pair for pair in pairs if pair.lease and pair.key == b"%b/%x" % (self._name, pair.lease)]
         return sorted(entries, key=lambda pair: pair.create_revision)
 
     async def read(self, own_key: bytes | None = None, limit: int = 1) -> tuple[list[KeyValue], int]:
-        """Return entries in order, and a revision after which a watch has all later changes.
+        """Return lock keys of etcd clients, oldest first, and a revision from which a watch misses no later change.
 
-        They include the first one if that holds the lock, or is ahead of `own_key` in a queue with this limit.
+        The list may be incomplete. But it includes the oldest such key if that key holds the lock, or if it is ahead of the
+        caller's `own_key` in a queue that admits `limit` holders.
         """
         if self.keys_count <= _FEW_KEYS_COUNT:
             page = await self._client.get_many(start=self.start, end=self.end, limit=_FEW_KEYS_COUNT, keys_only=True)
@@ -63,6 +65,7 @@ class EtcdEntries:
 
     async def _holders(self, limit: int) -> tuple[list[KeyValue], int]:
         calls = self._client.within(self._client.scope.child(within_seconds=_HOLDERS_SECONDS, refused_seconds=0))
-        # Only an election with the same name is listed before the lock.
+        # Ask for one more than `limit`: the leader of an election with the same name can be listed before the lock's holders.
+        # Nothing else can.
         query = query_of([("prefix", self._name + b"/"), ("limit", str(min(limit + 1, limits.PAGE_KEYS_DEFAULT_COUNT)))])
         return read_holders((await calls.read(Request("GET", "/v1/locks", query))).body)

@@ -1,7 +1,7 @@
 """`LeaseKeeper`: renews a lease in the background, and detects its loss in time.
 
-The time to live counts from the moment when the request was sent, on the client's monotonic clock. The cluster counts from the
-moment when it received the request, which is later. So the client never believes in a lease that the cluster has already ended.
+The client counts the time to live from the moment when it sent the request, on its monotonic clock. The cluster counts from the
+moment when it received the request, which is later. So the client never regards a lease as held after the cluster has expired it.
 """
 
 from __future__ import annotations
@@ -26,33 +26,41 @@ from hraft.client.transactions import Ttl, to_seconds
 from hraft.client.wire.encoding import read_lease
 from hraft.client.wire.messages import Request
 
-#: How long `revoke` waits before it goes on in the background.
+#: How long `revoke` waits for the cluster. After that, it returns, and the revocation is retried in the background.
 _REVOKE_TIMEOUT_SECONDS = 2.0
-#: How long a blocking call that finds the lease lost waits for the callbacks. They may need something that its thread holds.
+#: How long a blocking call that detects the loss of the lease waits for the `on_lost` callbacks, which run in another thread. The
+#: wait is limited, because a callback may need a lock or other resource that the calling thread holds.
 _CALLBACKS_SECONDS = 1.0
 
 
 class LeaseKeeper:
-    """One lease, from its grant to its end. `client` has the scope of the whole client."""
+    """Tracks one lease from its grant until it is revoked or lost. The public `Lease` is a thin wrapper around it.
+
+    `client` must be bound to the root scope of the client, not to the lease's `scope`, because the revocation is sent after the
+    lease's scope has ended.
+    """
 
     def __init__(self, client: ScopedCalls, lease: int, ttl_seconds: float, granted_at: float, scope: Scope) -> None:
-        #: The id is only valid in this cluster, even if a test moves the client to another one.
+        #: The calls to the cluster that granted the lease. The lease id is valid only there, so this stays the same even if a
+        #: test points the client to another cluster.
         self._client = client
-        #: It ends when the lease is lost or revoked, or when the client is closed.
+        #: The cancellation scope of the lease. It ends when the lease is lost or revoked, or when the client is closed.
         self.scope = scope
         self._driver = self.scope.driver
         self.id = lease
         self.ttl_seconds = ttl_seconds
         self.expires_at = granted_at + ttl_seconds
-        #: After a fork, the lease stays with the parent.
+        #: The process that owns the lease. After a fork, the child neither renews nor revokes it.
         self._process_id = os.getpid()
         self._cluster = client.caller.endpoints.cluster
         self._is_renewing = False
-        #: `is_held` has been False. A renewal in the background that ends later must not make it True again.
+        #: Whether `is_held` has returned False because the time to live ran out. After that, a late response to a background
+        #: renewal must not make `is_held` True again.
         self._was_seen_expired = False
-        #: Whether `revoke` has nothing more to do.
+        #: Whether the lease needs no further revocation: `revoke` was already called, or the cluster no longer has the lease.
         self._is_revoked = False
-        #: The lease also counts as lost when this key was deleted, or overwritten without the lease.
+        #: The lock key that depends on this lease, if any. The lease also counts as lost if this key is deleted, or is
+        #: overwritten without the lease.
         self.key: bytes | None = None
         self._callbacks: deque[Callable[[], object]] = deque()
 
@@ -70,21 +78,24 @@ class LeaseKeeper:
 
     @property
     def is_here(self) -> bool:
-        """False in a child process."""
+        """Whether this is the process that obtained the lease, and not a forked child."""
         return self._process_id == os.getpid()
 
     @property
     def is_lost(self) -> bool:
-        """Whether the lease has ended, but not by the will of the program."""
+        """Whether the lease was lost, as opposed to being revoked or closed by the application."""
         return isinstance(self.scope.reason, LeaseLost)
 
     def _is_of_this_cluster(self) -> bool:
-        """Whether no other cluster has replaced the one that has granted the lease. There, its id is that of another lease."""
+        """Return whether the client still talks to the cluster that granted the lease.
+
+        If another cluster has replaced that cluster, the same id would refer to an unrelated lease.
+        """
         return has_same_ids(self._cluster, self._client.caller.endpoints.cluster)
 
     @property
     def remaining_seconds(self) -> float:
-        """How long the lease lives at least without another renewal."""
+        """The minimum time until the lease expires, unless it is renewed."""
         return self.expires_at - self._driver.seconds()
 
     def on_lost(self, callback: Callable[[], object]) -> None:
@@ -94,7 +105,7 @@ class LeaseKeeper:
             self._call_back()
 
     async def ended(self) -> bool:
-        """Wait until the lease ends. Return whether it was lost, and not revoked by this client."""
+        """Wait until the lease ends. Return True if it was lost, and False if this client revoked it or was closed."""
         while self.scope.reason is None:
             await self.scope.pause(self.remaining_seconds)
             if self.remaining_seconds <= 0:
@@ -104,13 +115,14 @@ class LeaseKeeper:
     # --- renewing --------------------------------------------------------------------------------
 
     def start_keepalive(self) -> None:
-        """Renew the lease in the background from now on, three times within its time to live."""
+        """Start renewing the lease in the background, three times per time to live."""
         if not self._is_renewing and self.scope.reason is None:
             self._driver.start(self._keep_alive)
-            self._is_renewing = True  # Last: after an interruption, two renewals are better than none.
+            # Set the flag last. If an exception interrupts this method, a second renewal loop is better than none.
+            self._is_renewing = True
 
     async def renew(self, calls: ScopedCalls | None = None) -> None:
-        """Renew the lease once. Raises LeaseLost, and Unavailable if no node has answered."""
+        """Renew the lease once. Raises LeaseLost if the lease has ended, and Unavailable if no node responds."""
         if self.scope.reason is not None:
             if not self._is_renewing:
                 self._client.scope.check()
@@ -134,11 +146,17 @@ class LeaseKeeper:
 
     @property
     def _seconds_until_renewal(self) -> float:
-        """A renewal is due when two thirds of the time are left. After a slow grant or renewal, that is at once."""
+        """The time until the next renewal, which is due when two thirds of the time to live remain.
+
+        After a slow grant or renewal, the result can be 0 or negative, which means at once.
+        """
         return self.remaining_seconds - self.ttl_seconds * 2 / 3
 
     async def _keep_alive(self) -> None:
-        """Renew the lease until it ends. After a cancellation or an error, start again, so the holder keeps it or is told."""
+        """Run the renewal loop until the lease ends.
+
+        If the loop is cancelled or fails, it is restarted. So the holder either keeps the lease or is notified of its loss.
+        """
         if not self.is_here:
             return
         try:
@@ -148,7 +166,7 @@ class LeaseKeeper:
         except BaseException as error:
             if self.scope.reason is not None:
                 raise
-            # Not at once: an event loop that is ending cancels all tasks, and must not get a new one.
+            # Restart after a delay: an event loop that is shutting down cancels all tasks, and must not get a new task.
             self._driver.start(self._keep_alive, max(0.001, min(self.ttl_seconds / 10, self.remaining_seconds)))
             if not isinstance(error, Exception):
                 raise
@@ -160,7 +178,8 @@ class LeaseKeeper:
 
     async def _renew_until_end(self) -> None:
         scope = self.scope.child(is_background=True)
-        # Programs that have started together must not renew together for ever.
+        # Bring the first renewal forward by a random amount, so that processes that started together do not keep renewing at the
+        # same moments.
         pause_seconds = self._seconds_until_renewal * (1 - 0.8 * self.scope.phase)
         while True:
             await self.scope.pause(min(pause_seconds, self.remaining_seconds))
@@ -177,7 +196,10 @@ class LeaseKeeper:
                 pause_seconds = self.ttl_seconds / 10
 
     async def has_key(self, parent: Scope | None = None) -> bool:
-        """Return False if its key is certainly not attached to the lease. This ends in time for the next renewal."""
+        """Return False if the lock key `self.key` is certainly gone or detached from the lease, and True otherwise.
+
+        The read times out early enough for the next renewal. If it fails, the result is True.
+        """
         if self.key is None:
             return True
         within_seconds = min(self.ttl_seconds / 3, self.remaining_seconds)
@@ -191,7 +213,7 @@ class LeaseKeeper:
     # --- revoking --------------------------------------------------------------------------------
 
     async def revoke(self, within_seconds: float = _REVOKE_TIMEOUT_SECONDS) -> None:
-        """End the lease and delete its keys. If the cluster does not respond in time, go on in the background."""
+        """End the lease and delete its keys. Without a response in `within_seconds`, keep retrying in the background."""
         if self._is_revoked or not self.is_here or self._client.scope.reason is not None:
             self.end()
             return
@@ -199,7 +221,8 @@ class LeaseKeeper:
             self._is_revoked = True
             self.revoke_at_close(True)
             self.end()
-            # A lease that is lost may still exist, because each new leader starts its time again. Nobody waits for that.
+            # Revoke even a lost lease: it may still exist in the cluster, because each new leader restarts its time to live. That
+            # revocation runs in the background, so the caller does not wait for it.
             if self.is_lost or not await self._try_to_revoke(self._client, within_seconds):
                 self._revoke_later()
         except GeneratorExit:  # A coroutine that is garbage-collected cannot start another one.
@@ -217,7 +240,10 @@ class LeaseKeeper:
             self._client.last_steps.pop(self, None)
 
     def hand_over(self) -> None:
-        """From now on, `close` lets the lease expire, because the program may be at work. Raises Closed if it is too late."""
+        """Hand the lease over to the application: from now on, closing the client does not revoke it, but lets it expire.
+
+        The application may still be working under the lock at that time. Raises Closed if the client is already closed.
+        """
         self.revoke_at_close(False)
         self._client.scope.check()
 
@@ -230,11 +256,11 @@ class LeaseKeeper:
 
         root = self._client.scope
         if root.reason is None:
-            with suppress(NoThread):  # Then the lease expires.
+            with suppress(NoThread):  # If no thread can be started, the lease is left to expire.
                 self._driver.start(keep_revoking)
 
     async def _try_to_revoke(self, calls: Calls, within_seconds: float | None = None) -> bool:
-        """Return False if another attempt is necessary."""
+        """Try to revoke the lease. Return False if the caller must retry."""
         try:
             if self.is_here and self._is_of_this_cluster():
                 await calls.revoke(self.id, within_seconds)
@@ -247,7 +273,11 @@ class LeaseKeeper:
     # --- the end ---------------------------------------------------------------------------------
 
     def lose(self) -> None:
-        """Regard the lease as lost. An exception of a signal handler must not be taken for one of a callback."""
+        """Mark the lease as lost, and call the `on_lost` callbacks.
+
+        The callbacks run where signal handlers cannot interrupt them (`shielded`). Otherwise an exception from a signal handler
+        would be mistaken for a failure of a callback.
+        """
         self._driver.shielded(partial(self.end, is_lost=True), _CALLBACKS_SECONDS)
         self.scope.end(LeaseLost("the lease was lost"))
 
@@ -266,12 +296,15 @@ class LeaseKeeper:
                 return
             name = f"on_lost of the lease {self.id}"
             result = call_back(self.scope, callback, name)
-            if isinstance(result, Coroutine):  # A task or a Deferred runs by itself.
+            if isinstance(result, Coroutine):  # Only a bare coroutine must be started. A task or a Deferred already runs.
                 self._driver.start_callback(partial(finish_callback, self.scope, result, name))
 
 
 async def grant_lease(client: ScopedCalls, ttl_seconds: Ttl, scope: Scope) -> LeaseKeeper:
-    """Return a new lease that ends with the scope, and is not renewed yet. Raises LimitReached, and the errors of a write."""
+    """Request a lease from the cluster, and return its keeper. Raises LimitReached, and the errors of any write.
+
+    The lease ends with `scope`. Its background renewal is not started yet.
+    """
     calls, body = client.within(scope), msgspec.json.encode({"ttl": to_seconds(ttl_seconds)})
     deadline = calls.deadline()
     while True:
@@ -282,7 +315,8 @@ async def grant_lease(client: ScopedCalls, ttl_seconds: Ttl, scope: Scope) -> Le
         renewed_at = scope.driver.seconds()
         if lease.remaining_seconds > lease.ttl_seconds / 3 or renewed_at >= deadline:
             return lease
-        # Retries have used up its time, and the first attempt may be the one that has created it.
+        # Retries have used up most of the time to live, which counts from the first attempt, because that attempt may have
+        # created the lease. So renew the lease before returning it.
         try:
             await calls.renew(lease.id, deadline - renewed_at)
         except LeaseNotFound:

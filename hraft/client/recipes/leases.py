@@ -1,4 +1,4 @@
-"""`Lease`: what a program gets for a lease."""
+"""`Lease`: the public interface of a lease. `LeaseKeeper` does the work behind it."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class LeaseHandle:
-    """The members of a lease that do not wait."""
+    """The non-blocking members that the async `Lease` and `BlockingLease` have in common."""
 
     def __init__(self, keeper: LeaseKeeper) -> None:
         self._keeper = keeper
@@ -24,7 +24,7 @@ class LeaseHandle:
 
     @property
     def id(self) -> int:
-        """The id, for `put(..., lease=)`."""
+        """The lease id. Pass it as `put(..., lease=)` to attach a key to the lease."""
         return self._keeper.id
 
     @id.setter  # noqa: A003
@@ -47,19 +47,19 @@ class LeaseHandle:
 
     @property
     def remaining_seconds(self) -> float:
-        """How long the lease lives at least without another renewal."""
+        """The minimum time until the lease expires, unless it is renewed."""
         return self._keeper.remaining_seconds
 
     def on_lost(self, callback: Callable[[], object]) -> None:
         """Call `callback` once when the lease is lost, or now if it is lost already. `revoke` does not count as a loss.
 
-        In a blocking client, the callback runs in a thread of the client. A coroutine function runs in the background.
-        Exceptions are logged.
+        In a blocking client, the callback runs in one of the client's threads. If the callback is a coroutine function, it runs
+        in the background. Exceptions raised by the callback are logged.
         """
         self._keeper.on_lost(callback)
 
     def start_keepalive(self) -> Self:
-        """Renew the lease in the background from now on, three times within its time to live. Return the lease."""
+        """Start renewing the lease in the background, three times per time to live. Return the lease."""
         self._keeper.start_keepalive()
         return self
 
@@ -79,18 +79,18 @@ class Lease(LeaseHandle):
         self._keeper.end(is_lost)
 
     async def renew(self) -> None:
-        """Renew the lease once. Raises LeaseLost, and Unavailable if no node has answered."""
+        """Renew the lease once. Raises LeaseLost if the lease has ended, and Unavailable if no node responds."""
         await self._keeper.renew()
 
     async def revoke(self) -> None:
-        """End the lease and delete its keys. If the cluster does not respond in time, go on in the background.
+        """End the lease and delete its keys. If the cluster does not respond in time, keep retrying in the background.
 
-        After the client is closed, the lease expires by itself.
+        If the client is already closed, nothing is sent, and the lease expires by itself.
         """
         await self._keeper.revoke()
 
     async def ended(self) -> bool:
-        """Wait until the lease ends. Return whether it was lost, and not revoked by this client."""
+        """Wait until the lease ends. Return True if it was lost, and False if this client revoked it or was closed."""
         return await self._keeper.ended()
 
     async def __aenter__(self) -> Lease:

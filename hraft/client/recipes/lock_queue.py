@@ -1,12 +1,14 @@
-"""The queue behind locks, elections and jobs that run once.
+"""The queue behind locks, elections and run-once jobs.
 
-A queue has one key for each participant, `name/kind-<lease>`, attached to its lease. They are ordered by create_revision, as in
-etcd's recipe, and the first `limit` have their turn. `kind` allows a lock and an election with the same name. Other keys with the
-same prefix are ignored. The turn for a lock also needs all earlier keys of etcd's clients to be gone (`etcd_entries`), which in
-turn wait for each earlier key below `name/`.
+Each participant adds one key, `name/kind-<lease>`, attached to its lease. The keys are ordered by `create_revision`, as in etcd's
+lock recipe, and the first `limit` participants hold the lock. `kind` lets a lock and an election have the same name. Other keys
+with the same prefix are ignored.
 
-The cost does not depend on the length of the queue. A participant watches only a few keys directly ahead of its own, and reads
-only keys that were there when it joined: no key can be added ahead of it.
+Locks also exclude etcd clients that use the same name. A participant waits until all older keys of etcd clients are gone (see
+`etcd_entries`), and an etcd client waits for every older key below `name/`.
+
+The cost does not depend on the length of the queue. A participant watches only a few keys directly ahead of its own. It reads
+only keys that existed when it joined, because no key can be added ahead of it later.
 """
 
 from __future__ import annotations
@@ -25,14 +27,18 @@ from hraft.client.transactions import Fence, Get, Put, to_bytes
 from hraft.client.wire.encoding import Pair, range_query
 from hraft.lock_keys import LockHolder, read_holder
 
-#: The most keys at the end of the queue that the transaction of a join returns.
+#: The maximum number of keys that the transaction that joins a queue reads from the end of the queue.
 _JOIN_KEYS_COUNT = 200
-#: The session of a client keeps the result of each write. So a queue with a higher limit is read after the join, and not in it.
+#: If a lock admits at most this many holders, the transaction that joins the queue also reads the end of the queue. With a higher
+#: limit, a separate read follows, because the cluster stores the result of each write in the client's session, and that result
+#: would be large.
 _NARROW_LIMIT = 4
-#: Ranges cannot be read backwards, but the id of a lease is a log index. So the end of a busy queue is among the keys whose lease
-#: is at most this many entries older, for each holder that the queue admits. In other cases, a join reads the whole queue.
+#: A client that joins a queue needs the last keys of the queue, but ranges cannot be read backwards. However, each key ends with
+#: its lease id, which is a log index. So the client reads the keys whose lease is at most this many log entries older than its
+#: own, multiplied by the lock's `limit`. In a busy queue, these include the last keys. If they do not, the client reads the whole
+#: queue.
 _RECENT_ENTRIES_COUNT = 24
-#: The most keys in the range of etcd's clients that the transaction of a join returns.
+#: The maximum number of keys that the transaction that joins a queue reads from the range where etcd clients put their lock keys.
 _JOIN_ETCD_KEYS_COUNT = 8
 
 
@@ -42,19 +48,22 @@ def queue_prefix(name: str | bytes, kind: str) -> bytes:
 
 
 def is_entry(pair: KeyValue | None, prefix: bytes) -> bool:
-    """Return whether this is a key of the queue: it must be attached to the lease in its name."""
+    """Return whether `pair` belongs to the queue at `prefix`. Its key must end with the id of the lease it is attached to."""
     return pair is not None and pair.lease is not None and pair.key == prefix + b"%016x" % pair.lease
 
 
 def in_order(pairs: Iterable[KeyValue], prefix: bytes) -> list[KeyValue]:
-    """Return those keys that belong to the queue, in the order of their arrival."""
+    """Return those of `pairs` that belong to the queue at `prefix`, oldest first."""
     return sorted((pair for pair in pairs if is_entry(pair, prefix)), key=lambda pair: pair.create_revision)
 
 
 async def read_queue(
     client: ScopedCalls, prefix: bytes, end: bytes = b"", keys_only: bool = False, start: bytes = b""
 ) -> tuple[list[KeyValue], int]:
-    """Return the queue, or its keys in [start, end), and a revision after which a watch has all later changes."""
+    """Return the keys of a queue, oldest first, and a revision from which a watch misses no later change.
+
+    `start` and `end` restrict the read to the key range [start, end).
+    """
     pairs: list[KeyValue] = []
     after, revision = None, 0
     while True:
@@ -73,7 +82,11 @@ def _etcd_entries(client: ScopedCalls, prefix: bytes) -> EtcdEntries | None:
 
 
 async def first_holder(client: ScopedCalls, prefix: bytes, queue: list[KeyValue]) -> LockHolder | None:
-    """Return who holds a lock: the first of its queue, or an earlier client of etcd if the user may read its key."""
+    """Return the holder of a lock, or None if the lock is free. `queue` has the keys of hraft clients, oldest first.
+
+    The holder is the first client in `queue`, unless an etcd client came earlier. An etcd client is only found if the logged-in
+    user may read its key.
+    """
     if (etcd := _etcd_entries(client, prefix)) is not None:
         with suppress(Forbidden):
             for entry in (await etcd.read())[0]:
@@ -84,7 +97,13 @@ async def first_holder(client: ScopedCalls, prefix: bytes, queue: list[KeyValue]
 
 
 class QueueEntry:
-    """The key of one participant in a queue. `limit` is None if the values of the queue are not those of `LockHolder`."""
+    """One participant's key in the queue of a lock or election.
+
+    `join` writes the key and chooses a few keys ahead of it to watch. `wait_for_turn` watches them until enough are deleted, and
+    then rereads the queue. It repeats this until the participant holds the lock.
+
+    `limit` is the number of holders that the lock admits. It is None for an election, whose keys do not store a `LockHolder`.
+    """
 
     def __init__(self, client: ScopedCalls, prefix: bytes, lease: LeaseKeeper, value: bytes, limit: int | None = None) -> None:
         self._client = client
@@ -94,24 +113,26 @@ class QueueEntry:
         self._limit = limit or 1
         self.lease = lease
         self.key = prefix + b"%016x" % lease.id
-        #: Some keys that were ahead at `_revision`. There is no turn while `_blocking_count` of them exist.
+        #: The keys to watch: some of the keys that were ahead of ours at `_revision`. The participant must wait while at least
+        #: `_blocking_count` of them exist.
         self._ahead: set[bytes] = set()
         self._blocking_count = self._limit
         self._revision = 0
-        #: This key, and all that are ahead of it, are before this one.
+        #: The exclusive end of a key range that contains our own key and all keys ahead of it in the queue.
         self._end = prefix + b"\xff"
-        #: None if the join has shown that no client of etcd can be ahead.
+        #: Finds etcd clients that use the same lock. None if there is no need to wait for them, as when `join` has found none.
         self.etcd = _etcd_entries(client, prefix)
 
     @property
     def must_wait(self) -> bool:
-        """Whether other participants were in the way when the queue was read last."""
+        """Whether the last read of the queue has shown other participants that keep this one from holding the lock."""
         return len(self._ahead) >= self._blocking_count
 
     async def join(self) -> Fence:
-        """Add the key at the end of the queue. Its lease now depends on it.
+        """Add our key at the end of the queue, and return its fencing token.
 
-        Raises Refused if the queue has another limit, LeaseLost, and the errors of client calls.
+        From now on, the lease counts as lost if the key is deleted. Raises Refused if other clients use the lock with a different
+        limit. Also raises LeaseLost, and the errors of client calls.
         """
         recent_start = self._prefix + b"%016x" % max(0, self.lease.id - _RECENT_ENTRIES_COUNT * self._limit)
         is_narrow = self._limit <= _NARROW_LIMIT
@@ -145,7 +166,7 @@ class QueueEntry:
         return fence
 
     async def _put(self, operations: tuple[Get | Put, ...]) -> TxnResult:
-        """Execute the transaction of a join. Before its last operation, it looks for clients of etcd."""
+        """Execute the transaction that joins the queue. For a lock, also read the keys of etcd clients before the final put."""
         if (etcd := self.etcd) is None:
             return await self._client.txn((), operations)
         with suppress(Forbidden):
@@ -156,7 +177,8 @@ class QueueEntry:
             if seen.count == len(seen.pairs) and not etcd.among(seen.pairs):
                 self.etcd = None
             return done
-        # The user may be limited to the keys of the queue, or may have got all its permissions just now.
+        # Reading the keys of etcd clients was forbidden. The user may only have access to the queue's keys, so join without that
+        # read. Then try the read separately, because the user may have been granted all its permissions just now.
         done = await self._client.txn((), operations)
         try:
             etcd.keys_count = await self._client.count(start=etcd.start, end=etcd.end)
@@ -166,7 +188,10 @@ class QueueEntry:
         return done
 
     async def wait_for_turn(self, fence: Fence) -> None:
-        """Wait for the turn, or for the end of the client's scope. Raises LeaseLost, and the errors of client calls."""
+        """Wait until this participant holds the lock, or the client's scope ends.
+
+        Raises LeaseLost, and the errors of client calls.
+        """
         while self.lease.is_held:
             if not self.must_wait:
                 return
@@ -177,7 +202,10 @@ class QueueEntry:
         raise LeaseLost("the lease was lost while waiting")
 
     async def _read(self, fence: Fence, with_values: bool) -> list[KeyValue]:
-        """Read the keys ahead of this one, and return them if they have values. Raises LeaseLost if this key is gone."""
+        """Read the keys that are ahead of ours in the queue, and choose which of them to watch.
+
+        Return these keys if `with_values` is true, and otherwise an empty list. Raises LeaseLost if our own key is gone.
+        """
         queue, revision = await read_queue(self._client, self._prefix, keys_only=not with_values, end=self._end)
         if not any(pair.create_revision == fence.revision for pair in queue):
             raise LeaseLost("its key in the queue was deleted")
@@ -186,28 +214,33 @@ class QueueEntry:
         return ahead if with_values else []
 
     def _plan(self, ahead: list[KeyValue], revision: int) -> None:
-        """Choose the keys to wait for, among all that are ahead."""
+        """Choose the keys to watch. `ahead` has all keys that are ahead of ours in the queue, oldest first."""
         self._plan_for_nearest(ahead, revision)
-        # A client with another limit, such as one of hraft 0.2, does not expect to share the lock with this one.
+        # Wait for the last client ahead that uses a different limit, such as a client of hraft 0.2. That client does not expect
+        # to share the lock with us.
         others = [pair for pair in ahead if read_holder(pair.value).limit != self._limit] if self._limit > 1 else []
         if others:
             self._ahead, self._blocking_count = {others[-1].key}, 1
 
     def _plan_for_nearest(self, ahead: list[KeyValue], revision: int) -> None:
-        # Any `limit` keys would be correct. With these, `limit - 1` slow holders cannot cause more than one further read.
+        # Watch the nearest `2 * limit - 1` keys ahead. Watching any `limit` of the keys ahead would be correct. But with this
+        # choice, `limit - 1` slow holders cause at most one more read of the queue.
         self._ahead, self._blocking_count = {pair.key for pair in ahead[1 - 2 * self._limit :]}, self._limit
         self._revision = revision
         self._end = max([self.key, *(pair.key for pair in ahead)]) + b"\0"
 
     async def _plan_for_etcd(self, fence: Fence) -> None:
-        """If nobody else is in the way, choose an earlier client of etcd to wait for. Those share a lock with nobody."""
+        """If no hraft client blocks us, choose an etcd client that came earlier to wait for. etcd clients never share a lock."""
         if self.etcd is not None and not self.must_wait:
             entries, revision = await self.etcd.read(self.key, self._limit)
             if ahead := [pair.key for pair in entries if pair.create_revision < fence.revision]:
                 self._ahead, self._blocking_count, self._revision = {ahead[-1]}, 1, revision
 
     async def _wait_for_departures(self) -> None:
-        """Wait until the turn may have come, or until the cluster no longer has the changes since the queue was read."""
+        """Wait until enough watched keys are deleted that the lock may be ours.
+
+        Also return if the changes since the last read of the queue were compacted. In both cases, the caller rereads the queue.
+        """
         first, last = min(self._ahead), max(self._ahead)
         keys: list[Pair] = [("key", first)] if first == last else range_query(None, first, last + b"\0")
         watch = self._client.changes(keys, self._revision)

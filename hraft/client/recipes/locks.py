@@ -1,8 +1,8 @@
-"""`Lock`: a recipe on top of leases, with fencing tokens.
+"""`Lock`: a distributed lock with fencing tokens, built on leases.
 
-No lock over a network is safe by itself: its lease can expire while the owner is paused or disconnected, and then another
-client has the lock. So every lock has a fence. The cluster rejects writes through a lock that was lost, and other systems can
-compare `fence.revision`, which only increases.
+No distributed lock is safe by itself: its lease can expire while the holder is paused or disconnected, and then another client
+acquires the lock. So every lock has a fencing token, `fence`. The cluster rejects writes that are made through a lost lock. Other
+systems can protect themselves by comparing `fence.revision`, which only increases.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from hraft.lock_keys import LockHolder
 
 
 class LockHandle:
-    """The members of a lock that do not wait."""
+    """The non-blocking members that the async `Lock` and `BlockingLock` have in common."""
 
     def __init__(self, contender: Contender) -> None:
         self._contender = contender
 
     @property
     def is_held(self) -> bool:
-        """Whether the lock is held, as far as the client knows. Only `txn` and `put` are certain."""
+        """Whether the lock is held, according to the client's local state. Only `txn` and `put` check it in the cluster."""
         return self._contender.is_held
 
     @property
@@ -37,13 +37,15 @@ class LockHandle:
     def on_lost(self, callback: Callable[[], object]) -> None:
         """Call `callback` if the lock is lost, which means that its lease has expired or its key was deleted.
 
-        Before `acquire`, this applies to each later acquisition; after it, to the present one. See `Lease.on_lost`.
+        A callback that is registered before `acquire` applies to every later acquisition. A callback that is registered after
+        `acquire` applies only to the current acquisition. See also `Lease.on_lost`.
 
         If an operator breaks the lock, the holder notices within a third of `ttl_seconds`.
 
-        The callback is for work that still runs. It is not called if `release` comes before the client has noticed the loss, as
-        can happen after a pause of the process. To learn whether the lock has lasted, use a `with` block, and pass
-        `raise_if_lost` to `client.lock`. The end of such a block looks for a loss, and then calls the callback, too.
+        Use the callback to stop work that is still running. It is not called if you call `release` before the client has noticed
+        the loss, which can happen after the process was paused. To find out whether the lock was held the whole time, use a
+        `with` block, and pass `raise_if_lost` to `client.lock`. The end of the block then checks for a loss, and also calls the
+        callback if it finds one.
         """
         self._contender.on_lost(callback)
 
@@ -66,25 +68,28 @@ class Lock(LockHandle):
         return self._lease[1]
 
     async def acquire(self, timeout_seconds: float | None = None) -> Fence:
-        """Wait for the lock. The default timeout is that of `client.lock`. With 0, acquire the lock only if it is free.
+        """Wait for the lock, and return its fencing token.
 
-        The timeout limits how long other clients may hold the lock. If no node responds, the deadline of the client applies.
-        Raises LockTimeout, LockLost, Closed, and Refused if other clients use the lock with another limit. After a long outage it
-        raises Unavailable or OutcomeUnknown. After any error, nothing is held, and the call can be repeated.
+        The default timeout is the one passed to `client.lock`. With 0, acquire the lock only if it is free. The timeout limits
+        only the wait for other holders. If no node responds, the client's deadline applies.
+
+        Raises LockTimeout, LockLost or Closed. Raises Refused if other clients use the lock with a different limit. After a long
+        outage, raises Unavailable or OutcomeUnknown. After any error, the lock is not held, and you can retry the call.
         """
         return await self._contender.acquire(self._contender.new_scope(timeout_seconds))
 
     async def release(self) -> None:
-        """Release the lock, if it is held. If the cluster does not respond in time, the client goes on in the background.
+        """Release the lock, if it is held. If the cluster does not respond in time, the client retries in the background.
 
-        Any thread or task can do that, except one whose `acquire` was just refused because another one uses this object.
+        Any thread or task can release the lock, with one exception: the call only logs a warning if the caller's own `acquire`
+        has just failed because another thread or task uses this object.
         """
         await self._contender.release()
 
     async def holder(self) -> LockHolder | None:
-        """Return who holds the lock, or None if it is free. Of several holders, return the first.
+        """Return the holder of the lock, or None if it is free. If there are several holders, return the first.
 
-        Clients of etcd do not store who they are.
+        An etcd client stores no description of itself, so its host, user and program are empty.
         """
         return await self._contender.holder()
 

@@ -1,7 +1,7 @@
 """`JobRun`: a job that runs once for each period in the whole cluster.
 
-The key `JOB/once` contains the latest period that is done. A client runs the job, and sets this key, while it holds the lock with
-the same name.
+The key `JOB/once` is the job's checkpoint: it contains the latest period that is done. A client runs the job and updates this key
+while it holds a lock that is also named `JOB/once`.
 """
 
 from __future__ import annotations
@@ -45,27 +45,34 @@ class Job:
         self.contender = Contender(
             client, self._key, ttl_seconds, description=period, timeout_seconds=timeout_seconds, describe=describe
         )
-        #: Called with a sentence if the mark has to be repeated, or if a later period is done.
+        #: Called with a message if writing the checkpoint must be retried, or if the job is skipped because a later period is
+        #: already done.
         self.tell: Callable[[str], object] = partial(self.contender.calls.scope.log.write, "warning", "%s")
-        #: The latest period that was done when the key was read last.
+        #: The latest completed period, as of the last read of the checkpoint key. None if there is none.
         self.latest: str | None = None
 
     async def enter(self, block: Scope) -> bool:
-        """Begin a block. Return True with the lock, or False without it if the period is done."""
+        """Begin a `with` block, and return whether this client must run the job.
+
+        True means that this client holds the job's lock. False means that the period is already done, and the lock is not held.
+        """
         return await self.contender.begin_block(block, lambda: self._wait_for_turn(block))
 
     async def _wait_for_turn(self, block: Scope) -> bool:
         calls = self.contender.calls.within(block)
-        await self.contender.give_back()  # An earlier block may have been interrupted.
+        await self.contender.give_back()  # An earlier `with` block may have been interrupted before it released the lock.
         while not await self._is_done(calls):
             try:
                 await self.contender.acquire(block.child())
-            except LockLost:  # After an outage, the clients that waited must still be there to take over.
+            # The position in the queue was lost, as in an outage. Join the queue again, because a waiting client must be able to
+            # take over the job afterwards.
+            except LockLost:
                 if block.driver.seconds() >= block.timeout_at:
                     raise
                 continue
             try:
-                self.contender.lease.revoke_at_close(True)  # The job has not begun.
+                # The job has not begun yet, so closing the client may safely release the lock.
+                self.contender.lease.revoke_at_close(True)
                 if not await self._is_done(calls) and self.contender.is_held:
                     self.contender.lease.hand_over()
                     return True
@@ -82,7 +89,7 @@ class Job:
         return False
 
     async def finish(self, has_succeeded: bool) -> None:
-        """Mark the period as done if this client has run the job with success, and let the next client continue."""
+        """Mark the period as done if this client has run the job successfully, and release the lock."""
         try:
             if has_succeeded and self.contender.acquisition is not None:
                 await self._mark()
@@ -90,7 +97,10 @@ class Job:
             await self.contender.leave(has_failed=not has_succeeded)
 
     async def _mark(self) -> None:
-        """Write the mark until that succeeds, or raise LockLost. Giving up earlier would let the next client repeat the job."""
+        """Store the period as done, retrying until that succeeds. Raises LockLost if the lock is lost first.
+
+        There is no timeout, because the next client would run the job again if the period were not stored.
+        """
         scope, reason = self.contender.lease.scope, ""
         for rounds_count in count():
             try:
@@ -104,7 +114,8 @@ class Job:
                 if not reason:
                     self.tell(f"the job has run, and keeps its lock until {self._period!r} is marked as done: {error}")
                 reason = str(error)
-                # Only an operator can change that, and each wrong login counts against the client.
+                # Retry slowly after a login or permission error. Only an operator can fix it, and each failed login counts
+                # towards the client's limit of failed logins.
                 seconds = _REFUSED_PAUSE_SECONDS if isinstance(error, LoginNeeded | Forbidden) else scope.back_off(rounds_count)
             await scope.pause(seconds)
 
@@ -114,7 +125,7 @@ class Job:
         return self._covers(self.latest)
 
     def _covers(self, latest: str | None) -> bool:
-        """Return whether `latest` is this period or a later one. Raises Refused if the two cannot be compared."""
+        """Return whether `latest` is the job's period or a later one. Raises Refused if the two periods cannot be compared."""
         if latest is None:
             return False
         if len(latest) > PERIOD_CHARACTERS_COUNT or NUMBER.split(latest) != NUMBER.split(self._period):
@@ -127,14 +138,14 @@ class Job:
 
 
 class JobHandle:
-    """The members of a run that do not wait."""
+    """The non-blocking members that the async `JobRun` and `BlockingJobRun` have in common."""
 
     def __init__(self, job: Job) -> None:
         self._job = job
 
     @property
     def fence(self) -> Fence:
-        """The fencing token of this run. Raises LockLost unless this client has the job."""
+        """The fencing token of this run. Raises LockLost unless this client holds the job's lock."""
         return self._job.contender.fence
 
     def __bool__(self) -> NoReturn:
@@ -149,11 +160,11 @@ class JobRun(JobHandle):
     async def txn(
         self, then: Sequence[Operation], compare: Sequence[Comparison] = (), otherwise: Sequence[Operation] = ()
     ) -> TxnResult:
-        """Execute a transaction only if this client still has the job. Raises LockLost if not; then nothing was done."""
+        """Execute a transaction only if this client still holds the job's lock. If not, do nothing and raise LockLost."""
         return await self._job.contender.txn(then, compare, otherwise)
 
     async def put(self, key: str | bytes, value: str | bytes) -> TxnResult:
-        """Set a key only if this client still has the job. Raises LockLost if not."""
+        """Set a key only if this client still holds the job's lock. Raises LockLost if not."""
         return await self._job.contender.txn([Put(key, value)])
 
     async def __aenter__(self) -> bool:

@@ -1,1 +1,1 @@
-"""The requests and responses of the HTTP API, and their JSON."""
+"""The client's representation of HTTP API requests and responses, and their JSON encoding."""

@@ -1,7 +1,7 @@
 """Conversion between JSON or URLs and the client's values. docs/http-api.md defines the format.
 
-Unknown members are ignored, so that older clients work with newer nodes. Invalid responses raise BadResponse, and so
-do those that name another key than the argument `key`.
+Unknown JSON fields are ignored, so that older clients work with newer nodes. An invalid response raises BadResponse. Functions
+with a `key` argument also raise BadResponse if the response names a different key.
 """
 
 from __future__ import annotations
@@ -38,7 +38,8 @@ from hraft.client.transactions import Comparison, Delete, Get, Increment, Operat
 
 T = TypeVar("T")
 
-#: How nodes name the beginning of a missing key. Only ASCII without escapes is spelled alike by each Python.
+#: Extracts the key from a node's error message for a missing key. The message may contain only the beginning of the key. Only
+#: ASCII keys without escapes are matched, because Python versions can escape other characters differently.
 _MISSING_KEY = re.compile(r"key '([ -\[\]-~]+)' does not exist")
 _MISSING_KEY_BYTES = 40
 
@@ -60,7 +61,7 @@ class _Record(_Bytes):
     lease: int | None = None
 
     def pair(self) -> KeyValue:
-        # Text needs no further call: this runs for each key of a page.
+        # Text is encoded inline, without a call of `_joined`, because this runs for every key of a page and must be fast.
         key = self.key.encode() if self.key else self.key_bytes()
         value = (self.value or "").encode() if self.value_base64 is None else _joined("value", self.value, self.value_base64)
         return KeyValue(key, value, self.create_revision, self.mod_revision, self.version, self.lease or None)
@@ -205,14 +206,14 @@ def read_object(body: bytes) -> dict[str, Any]:
 
 
 def _check_key(named: bytes, key: bytes | None) -> None:
-    """Raise BadResponse if a response names another key than that of its request."""
+    """Raise BadResponse if the key that a response has `named` differs from the requested `key`. None skips the check."""
     if named != key and key is not None:
         wanted, found = (each[:80].decode("utf-8", "backslashreplace") for each in (key, named))
         raise BadResponse(f"the response for the key {wanted!r} is about {found!r}; check the proxies before the nodes")
 
 
 def check_refusal(error: Refused, key: bytes) -> None:
-    """Raise BadResponse if an error is about another key than that of its request."""
+    """Raise BadResponse if a node's error names a key other than the requested `key`."""
     if isinstance(error, ConditionFailed) and error.current is not None:
         _check_key(error.current.key, key)
     elif found := _MISSING_KEY.fullmatch(error.detail):
@@ -227,7 +228,7 @@ def read_pair(body: bytes, key: bytes | None = None) -> KeyValue:
 
 
 def read_sum(body: bytes, key: bytes | None = None) -> int:
-    """Decode the response to an increment."""
+    """Decode the response to an increment, and return the new value."""
     value = read_pair(body, key).value
     try:
         return int(value)
@@ -236,7 +237,7 @@ def read_sum(body: bytes, key: bytes | None = None) -> int:
 
 
 def read_remaining_seconds(body: bytes, key: bytes | None = None) -> float | None:
-    """Decode the response to GET of a time to live or a lease."""
+    """Decode the response to GET of a key's time to live or of a lease, and return the remaining seconds."""
     times = _read(_Remaining, body)
     if key is not None:
         _check_key(times.key_bytes(), key)
@@ -266,7 +267,10 @@ def read_page(body: bytes, age_seconds: float | None) -> Page:
 
 
 def read_pairs(body: bytes) -> tuple[Iterator[KeyValue], bytes | None]:
-    """Like `read_page`, but return where the next page begins before the keys are converted."""
+    """Decode the response to GET of a range. Return a lazy iterator over its keys, and the position of the next page.
+
+    Unlike with `read_page`, the caller gets that position before the keys are converted. It is None on the last page.
+    """
     page = _read(_Page, body)
     return map(_Record.pair, page.kvs), _following(page)
 
@@ -309,7 +313,10 @@ def read_leases(body: bytes) -> tuple[list[LeaseListed], int | None]:
 
 
 def read_holders(body: bytes) -> tuple[list[KeyValue], int]:
-    """Decode a list of locks. Return the keys of the holders, with only their create_revision and lease, and the revision."""
+    """Decode a list of locks. Return the holders' keys and the store's revision.
+
+    Only `key`, `create_revision` and `lease` are filled in for each holder.
+    """
     listed = _read(_Holders, body)
     return [KeyValue(each.key_bytes(), b"", each.fence, 0, 0, each.lease) for each in listed.locks], listed.revision
 
@@ -320,7 +327,7 @@ def read_session(body: bytes) -> str:
 
 
 def read_message(line: bytes) -> tuple[str, Change]:
-    """Decode a line of a watch. Return its type, and the revision with its events."""
+    """Decode one line of a watch stream. Return the message type, and a `Change` with its revision and events."""
     message = _read(_Message, line)
     return message.type, Change(message.revision, tuple(map(_event, message.events)))
 
@@ -332,7 +339,7 @@ def _event(event: _Event) -> Event:
 
 
 def read_record(value: object) -> KeyValue | None:
-    """Decode the member `current` of a problem document: a record, or None."""
+    """Convert the field `current` of an error response to a `KeyValue`. Return None if the field is null or missing."""
     try:
         return None if value is None else msgspec.convert(value, _Record).pair()
     except msgspec.ValidationError as error:
@@ -365,7 +372,7 @@ def _member(node: _Node) -> Member:
 
 
 def field_of(name: str, value: bytes) -> dict[str, str]:
-    """Return bytes as a member of a JSON object."""
+    """Return the JSON field for `value`: `{name: text}` if it is UTF-8, and otherwise `{name_base64: ...}`."""
     try:
         return {name: value.decode()}
     except UnicodeDecodeError:
@@ -453,14 +460,14 @@ _PLAIN_KEY = re.compile(rb"[\w/-]*")
 
 
 def key_path(key: bytes, route: str = "kv") -> str:
-    """Return the path of a key. Raises BadKey."""
+    """Return the URL path of a key. Raises BadKey if the key is empty or too long."""
     if not 1 <= len(key) <= limits.KEY_BYTES:
         raise BadKey(f"a key has 1 to {limits.KEY_BYTES} bytes, and not {len(key)}", "bad_key", 400)
     return f"/v1/{route}/{quoted_key(key)}"
 
 
 def quoted_key(key: bytes) -> str:
-    """Return a key as a part of a path."""
+    """Percent-encode a key for use in a URL path."""
     return key.decode() if _PLAIN_KEY.fullmatch(key) else quote_from_bytes(key, safe="/").replace(".", "%2E")
 
 
@@ -475,18 +482,21 @@ def lease_path(lease: int) -> str:
 
 
 def prefix_query(prefix: str | bytes) -> list[Pair]:
-    """Select the keys that begin with `prefix`."""
+    """Return the query parameters that select the keys beginning with `prefix`."""
     return [("prefix", to_bytes(prefix, "a prefix"))]
 
 
 def bounds_query(start: str | bytes, end: str | bytes) -> list[Pair]:
-    """Select the keys of [start, end). An empty `end` means up to the last key."""
+    """Return the query parameters that select the keys in [start, end). An empty `end` means up to the last key."""
     last = to_bytes(end, "the end of a range")
     return [("start", to_bytes(start, "the start of a range")), *([("end", last)] if last else [])]
 
 
 def range_query(prefix: str | bytes | None, start: str | bytes | None, end: str | bytes | None) -> list[Pair]:
-    """Select keys by prefix or by bounds, or all keys. Only for reads."""
+    """Return the query parameters that select keys by prefix or by bounds.
+
+    If all arguments are None, they select all keys. Use this function only for reads.
+    """
     if prefix is not None and (start is not None or end is not None):
         raise ValueError("pass a prefix, or start and end, but not both")
     if prefix is not None:

@@ -1,4 +1,4 @@
-"""The requests of the client, the responses of the nodes, and the errors in them."""
+"""The client's `Request` and `Response` types, and the conversion of error responses to exceptions."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ IDEMPOTENCY_KEY = "Idempotency-Key"
 
 
 class Request(Struct, frozen=True):
-    """An HTTP request. `path` and `query` are percent-encoded. `is_write` means that it changes something."""
+    """An HTTP request. `path` and `query` are percent-encoded. `is_write` means that the request changes the cluster's state."""
 
     method: str
     path: str
@@ -26,24 +26,28 @@ class Request(Struct, frozen=True):
     headers: tuple[tuple[str, str], ...] = ()
     body: bytes | None = None
     is_write: bool = False
-    #: Whether it may be sent again if its outcome is unknown.
+    #: Whether the request may be retried if the outcome of an attempt is unknown.
     is_repeatable: bool = True
-    #: Whether nodes may redirect it to the leader (`?redirect`) instead of forwarding it.
+    #: Whether nodes may redirect the request to the leader (`?redirect`) instead of forwarding it.
     is_redirected: bool = False
     #: Whether a healthy node may need some seconds for the response.
     is_slow: bool = False
-    #: Whether the caller reads the body of a successful response from its `stream`.
+    #: Whether the caller reads the body of a successful response from `Response.stream` instead of `Response.body`.
     is_streamed: bool = False
     #: The cluster that a write is meant for. Nodes of other clusters reject it.
     cluster: str | None = None
-    #: Whether it only renews leases. Even a full node serves that.
+    #: Whether the request only renews leases. A node serves such requests even at its connection limit.
     is_renewal: bool = False
-    #: Whether it is a read that gets a hedge, as a renewal in the background does.
+    #: Whether this is a hedged read: if the response is late, a copy of the request is sent to another node. Background lease
+    #: renewals are hedged in the same way.
     is_hedged: bool = False
 
 
 class Response(Struct, frozen=True):
-    """An HTTP response. `had_unknown_outcome` means that it refuses a write which an earlier attempt may have done."""
+    """An HTTP response.
+
+    `had_unknown_outcome` means that this response rejects the retry of a write, but an earlier attempt may have executed it.
+    """
 
     url: str
     status: int
@@ -51,16 +55,21 @@ class Response(Struct, frozen=True):
     body: bytes = b""
     stream: ResponseStream | None = None
     had_unknown_outcome: bool = False
-    #: If a write has waited for its session, or a renewal for a connection: when that ended. No attempt was sent earlier.
+    #: The time at which the request stopped waiting inside the client: a write for its session, or a lease renewal for a
+    #: connection. No attempt was sent before this time, so a lease's time to live can be counted from it. None if not recorded.
     waited_until: float | None = None
 
     @property
     def cluster(self) -> str | None:
-        """The cluster of the node. None if its release does not report it."""
+        """The fingerprint of the responding node's cluster. None if the node's hraft version does not send it."""
         return self.headers.get("x-hraft-cluster")
 
     def retry_after_seconds(self, wall_seconds: float) -> float:
-        """Return the pause that Retry-After asks for, or 0. A date is compared with the sender's clock, if that is known."""
+        """Return the delay that the Retry-After header requests, or 0.
+
+        If the header contains a date, it is compared with the response's Date header. Without a Date header, it is compared with
+        `wall_seconds`, the local Unix time.
+        """
         text = self.headers.get("retry-after", "")
         if text.isdecimal():
             return float(text)
@@ -72,19 +81,22 @@ class Response(Struct, frozen=True):
 
 
 def _unix_seconds(http_date: str) -> float:
-    """Return the time of an HTTP date, which is in UTC even if it names no zone. Raises ValueError, OverflowError."""
+    """Convert an HTTP date to Unix time. A date without a zone is in UTC. Raises ValueError or OverflowError."""
     moment = parsedate_to_datetime(http_date)
     return moment.replace(tzinfo=moment.tzinfo or timezone.utc).timestamp()
 
 
 def revision_of(response: Response) -> int | None:
-    """Return the revision of a write, or else that of the node's store. None means that the response does not report it."""
+    """Return the revision that a response reports, or None if it reports none.
+
+    For a write, this is the revision of that write. For other requests, it is the current revision of the node's store.
+    """
     text = response.headers.get("x-hraft-revision", "")
     return int(text) if text.isdecimal() else None
 
 
 def problem_document(response: Response) -> dict[str, Any]:
-    """Return the problem document of a response, or {} if its body is something else."""
+    """Return the JSON error body (problem document) of a response, or {} if the body is not a JSON object."""
     try:
         return msgspec.json.decode(response.body, type=dict[str, Any])
     except (msgspec.MsgspecError, ValueError, RecursionError):
@@ -92,7 +104,7 @@ def problem_document(response: Response) -> dict[str, Any]:
 
 
 def error_from(response: Response, key: bytes | None = None) -> Refused | BadResponse | OutcomeUnknown:
-    """Convert an error response to an exception. Raises BadResponse if it is about another key."""
+    """Convert an error response to an exception. Raises BadResponse if the error names a key other than `key`."""
     problem = problem_document(response)
     code = problem.get("code")
     if response.had_unknown_outcome:
@@ -111,7 +123,7 @@ def error_from(response: Response, key: bytes | None = None) -> Refused | BadRes
 
 
 def check_success(response: Response, key: bytes | None = None) -> Response:
-    """Raise the error in a response, or BadResponse if that is about another key."""
+    """Return a successful response, or raise its error. Raises BadResponse if the error names a key other than `key`."""
     if response.status >= 300:
         raise error_from(response, key)
     return response
