@@ -1,12 +1,14 @@
-"""The v3 API of etcd 3.5, for clients that were written for etcd (docs/etcd.md).
+"""The etcd 3.5 v3 API, which lets clients that were written for etcd use hraft (docs/etcd.md).
 
-    messages    the messages of etcd's API, and their JSON form
-    service     what the calls do, independent of JSON and HTTP
-    errors      the codes and texts of errors
-    ranges      reads of keys, which `transactions` uses, too
-    locks       the calls for locks and elections, which wait in `lock_queues` and search with `queue_order`
-    watch       the messages of watches
-    gateway     the HTTP paths /v3/..., which pass JSON to the service
+The main modules are:
 
-Without this package, hraft has no etcd API. Nothing else depends on it, except for the line that adds it to a node.
+    messages    the etcd API messages, and their JSON encoding
+    service     the implementation of the calls, independent of JSON and HTTP
+    errors      the etcd error codes and messages
+    ranges      range reads, both on their own and inside `transactions`
+    locks       the lock and election calls; `lock_queues` does the waiting, and `queue_order` searches the queues
+    watch       the messages that watches send
+    gateway     the HTTP routes /v3/..., which decode JSON requests and pass them to the service
+
+The whole etcd API is in this package. Nothing else in hraft depends on it, except for the code that adds it to a node.
 """

@@ -1,4 +1,4 @@
-"""The errors of etcd's API: their codes and texts, and which of them stands for each error of hraft."""
+"""The error codes and messages of the etcd API, and the translation of hraft's exceptions into them."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from hraft.http.problems import Problem
 
 
 class EtcdError(Exception):
-    """An error with a status code of gRPC (https://grpc.github.io/grpc/core/md_doc_statuscodes.html)."""
+    """An error for an etcd client. `code` is a gRPC status code (https://grpc.github.io/grpc/core/md_doc_statuscodes.html)."""
 
     def __init__(self, code: int, message: str) -> None:
         super().__init__(message)
@@ -21,9 +21,9 @@ class EtcdError(Exception):
 INVALID, NOT_FOUND, DENIED, EXHAUSTED, PRECONDITION, OUT_OF_RANGE, UNIMPLEMENTED, INTERNAL, UNAVAILABLE, UNAUTHENTICATED = (
     *(3, 5, 7, 8, 9, 11, 12, 13, 14, 16),
 )
-#: The code of the errors of locks and elections.
+#: The gRPC status code that etcd uses for lock and election errors.
 UNKNOWN: Final = 2
-#: HTTP status and reason for each.
+#: The HTTP status and reason phrase for each gRPC status code.
 STATUS: Final = {
     UNKNOWN: (500, "Internal Server Error"),
     INVALID: (400, "Bad Request"),
@@ -37,7 +37,7 @@ STATUS: Final = {
     UNAVAILABLE: (503, "Service Unavailable"),
     UNAUTHENTICATED: (401, "Unauthorized"),
 }
-#: Errors of the store by their code.
+#: The gRPC status code and etcd message for each error code with which the key-value store rejects a request.
 REFUSALS: Final = {
     "lease_not_found": (NOT_FOUND, "etcdserver: requested lease not found"),
     "key_not_found": (INVALID, "etcdserver: key not found"),
@@ -49,14 +49,17 @@ READS_TOO_MUCH: Final = (
     f"etcdserver: it would compare and read more than {limits.TRANSACTION_KEYS_COUNT} keys or {limits.TRANSACTION_BYTES} bytes; "
     "read less, or in parts",
 )
-#: Ids of leases that never exist, and stand for reads of earlier revisions that fail, by the code and the text of the error.
+#: Reserved lease ids that no lease ever has, one for each (code, message) error that a read of a past revision can raise. In a
+#: transaction, `hraft.etcd.transactions` replaces a branch that contains such a failed read by a put with the matching id. If
+#: that branch runs, the store rejects the unknown lease, and `error_of` translates the id back into the error.
 FAILING_LEASES: Final = {REFUSALS["compacted"]: 2**63 - 2, REFUSALS["bad_revision"]: 2**63 - 3, READS_TOO_MUCH: 2**63 - 4}
-#: Limits that etcd does not have, by the code of their error. Clients get the text of hraft, which names the limit.
+#: The gRPC status code for each hraft error code that reports a limit that etcd does not have. For these errors, clients get
+#: hraft's own message, which names the limit.
 _LIMITS: Final = {
     "too_many_watchers": EXHAUSTED,
     **dict.fromkeys(("too_many_logins", "logins_busy", "memory_full", "outcome_unknown", "too_slow"), UNAVAILABLE),
 }
-#: Errors that do not depend on etcd, such as a missing permission, by their HTTP status.
+#: The gRPC status code and etcd message for generic HTTP errors, such as a missing permission, by HTTP status.
 _PROBLEMS: Final = {
     401: (UNAUTHENTICATED, "etcdserver: invalid auth token"),
     403: (DENIED, "etcdserver: permission denied"),
@@ -65,10 +68,10 @@ _PROBLEMS: Final = {
 
 
 def error_of(error: BaseException) -> EtcdError | None:
-    """Return the error that clients of etcd expect for an exception, or None for an unexpected exception.
+    """Translate an exception into the error that etcd clients expect. Return None if the exception is unexpected.
 
-    Everything that may be over in a moment has the code UNAVAILABLE. Clients retry only that one: Patroni stops its PostgreSQL
-    primary on most other errors.
+    Every error that may be temporary gets the code UNAVAILABLE, because clients retry only errors with that code. On most other
+    errors, Patroni (a PostgreSQL failover manager that uses etcd) stops its PostgreSQL primary.
     """
     if isinstance(error, EtcdError):
         return error
@@ -108,7 +111,10 @@ def error_of(error: BaseException) -> EtcdError | None:
 
 
 def _has_no_leader(error: BaseException) -> bool:
-    """Return whether an error says that this node knows no leader. Clients compare that text, and operators act on it."""
+    """Return whether an error means that this node currently has no leader.
+
+    Such errors must get etcd's exact "no leader" message, because clients match that text and operators act on it.
+    """
     if isinstance(error, Problem):
         return error.members["code"] == "no_leader" or error.detail.startswith("no leader")
     return isinstance(error, errors.NotLeader) and error.leader_id is None

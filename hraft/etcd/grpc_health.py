@@ -1,4 +1,7 @@
-"""The health service of gRPC, with the result of GET /health: https://github.com/grpc/grpc/blob/master/doc/health-checking.md."""
+"""The standard gRPC health service, which reports the same result as GET /health.
+
+See https://github.com/grpc/grpc/blob/master/doc/health-checking.md.
+"""
 
 from __future__ import annotations
 
@@ -9,25 +12,31 @@ from hraft.etcd.messages import HealthCheckResponse, ServingStatus
 from hraft.etcd.protobuf import encode, framed
 from hraft.etcd.service import EtcdService
 
-#: How often a stream looks whether the status has changed.
+#: How often a `HealthStream` checks whether the health status has changed.
 HEALTH_INTERVAL_SECONDS = 1.0
 
 
 def health_of(service: EtcdService, name: str) -> HealthCheckResponse:
-    """Return the status of a service. As in etcd, only the server as a whole has one, under the empty name."""
+    """Return the health status of the gRPC service called `name`.
+
+    As in etcd, individual services have no status. Only the server as a whole has one, and its name is the empty string.
+    """
     if name:
         return HealthCheckResponse(ServingStatus.SERVICE_UNKNOWN)
     return HealthCheckResponse(ServingStatus.NOT_SERVING if service.unhealthy_reason() else ServingStatus.SERVING)
 
 
 class HealthStream(GrpcStream):
-    """`Health/Watch`: the status, and each change of it. It needs no login, so it does not keep a connection from being idle."""
+    """The `Health/Watch` call: sends the current health status, and then each change of the status.
+
+    This call needs no login. It therefore does not count as activity, and its connection can still be closed as idle.
+    """
 
     _timer: IDelayedCall | None = None
     _sent: HealthCheckResponse | None = None
 
     async def handle(self, message: bytes) -> None:
-        """Begin to report. Further messages mean nothing."""
+        """Start reporting the status when the first message arrives. Ignore any further messages."""
         if self._timer is None:
             response = await self._ask(message)
             if response.stream is None:
@@ -40,7 +49,7 @@ class HealthStream(GrpcStream):
             self._start(self._handled(b""))
 
     def report(self, name: str) -> None:
-        """Send the status of this service whenever it changes."""
+        """Send the status of the service `name` if it has changed, and schedule the next check."""
         service = self._server.service
         self._timer = service.clock.callLater(HEALTH_INTERVAL_SECONDS, self.report, name)
         health = health_of(service, name)

@@ -14,14 +14,15 @@ from hraft.etcd.protobuf import decode, encode, framed
 from hraft.http.http2 import Http2Stream
 from hraft.http.messages import Response
 
-#: Renewals of one stream that are in progress at a time. They share the leader's rounds of heartbeats.
+#: The maximum number of concurrent renewals in one stream. Concurrent renewals share the leader's heartbeat rounds.
 RENEWALS_COUNT = 256
-#: A longer request is no ordinary one. It stays in the memory budget, and the next one waits for it.
+#: The maximum size of an ordinary renewal request. While a larger request is in progress, the stream takes no further request, so
+#: that the large one stays counted in the node's memory budget.
 _RENEWAL_BYTES = 64
 
 
 class _Renewal:
-    """A request, and its response once it is known."""
+    """One renewal request, and its response (None while the renewal is in progress)."""
 
     __slots__ = ("asking", "message", "response")
 
@@ -32,12 +33,12 @@ class _Renewal:
 
 
 class KeepAliveStream(LastingStream):
-    """Renews leases, many at a time, and responds in the order of the requests."""
+    """Renews many leases concurrently, and sends the responses in the order of the requests."""
 
     def __init__(self, server: Server, stream: Http2Stream) -> None:
         super().__init__(server, stream)
         self._renewals: deque[_Renewal] = deque()
-        #: Fires when the next request may be taken.
+        #: `handle` waits on this Deferred for backpressure. It fires when the stream can accept the next request.
         self._room: Deferred[None] | None = None
         self._is_complete = False
 
@@ -46,7 +47,7 @@ class KeepAliveStream(LastingStream):
         return bool(self._renewals) or super().is_busy
 
     async def handle(self, message: bytes) -> None:
-        """Begin to renew a lease."""
+        """Start renewing a lease, and return as soon as the stream can accept the next request."""
         renewal = _Renewal(message, Deferred.fromCoroutine(self._ask(message)))
         self._renewals.append(renewal)
         renewal.asking.addCallback(self._answered, renewal)
@@ -74,7 +75,7 @@ class KeepAliveStream(LastingStream):
         error = error_in(response)
         if error is None:
             self._send(response.body)
-        elif error.code == NOT_FOUND:  # A response without a TTL says that the lease has ended.
+        elif error.code == NOT_FOUND:  # The lease has ended. etcd reports that as a response without a TTL, not as an error.
             lease = decode(LeaseRequest, message).id
             self._send(framed(encode(LeaseResponse(self._server.service.header(), lease))))
         else:

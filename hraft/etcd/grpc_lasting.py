@@ -1,4 +1,4 @@
-"""Streams of gRPC that stay open for as long as their client runs, and how they end when a node has a passing problem."""
+"""Long-lived gRPC streams, which stay open as long as their client runs, and how they end on a temporary node failure."""
 
 from __future__ import annotations
 
@@ -12,13 +12,16 @@ from hraft.http.messages import Response
 
 
 def error_in(response: Response) -> EtcdError | None:
-    """Return the error that a response reports."""
+    """Return the gRPC error in the headers of a response, or None if the call succeeded."""
     headers = dict(response.headers)
     return EtcdError(int(headers[CODE]), unquote(headers[MESSAGE].decode())) if CODE in headers else None
 
 
 class LastingStream(GrpcStream):
-    """A stream without a known end. `needs_leader`: the client wants it to end on a node without a leader."""
+    """A gRPC stream that stays open indefinitely, such as a watch or a lease keep-alive.
+
+    `needs_leader` is true if the client has asked that the stream be ended when this node has no leader.
+    """
 
     def __init__(self, server: Server, stream: Http2Stream) -> None:
         super().__init__(server, stream)
@@ -28,7 +31,12 @@ class LastingStream(GrpcStream):
         self.interrupt(STOPPED)
 
     def interrupt(self, error: EtcdError) -> None:
-        """End the stream. Only a client that has asked for it is told to give up, and not because of a mere election."""
+        """End the stream with `error`, and adjust the "no leader" message so that the client reacts correctly.
+
+        Clients retry after every UNAVAILABLE error, unless its message is exactly `NO_LEADER`. That message is therefore sent
+        only if the client has asked for it (`needs_leader`) and the node has lost its leader for longer than an ordinary election
+        takes.
+        """
         if error.code == UNAVAILABLE:
             if self.needs_leader and self._server.hub.is_leaderless:
                 error = EtcdError(UNAVAILABLE, NO_LEADER)

@@ -1,4 +1,4 @@
-"""`Election/Observe`: a stream in which a client gets the leaders of an election."""
+"""`Election/Observe`: a gRPC stream that sends a client the current leader of an election, and each new leader."""
 
 from __future__ import annotations
 
@@ -11,7 +11,11 @@ from hraft.etcd.protobuf import encode, framed
 
 
 class ObserveStream(LastingStream):
-    """One request and any number of responses. For the guard, it is a response that it can abort."""
+    """The `Election/Observe` call, which has one request and any number of responses.
+
+    The access control (`hraft.web.guard`) treats this object as a streamed response. It uses `is_revoked`, `abort` and
+    `when_ended` to end the stream when the user's permissions change.
+    """
 
     when_ended: Callable[[], object] | None = None
     is_revoked = False
@@ -22,7 +26,7 @@ class ObserveStream(LastingStream):
         return self._observation is not None or super().is_busy
 
     async def handle(self, message: bytes) -> None:
-        """Begin to observe. Further messages mean nothing."""
+        """Start observing when the first message arrives. Ignore any further messages."""
         if self._observation is None:
             response = await self._ask(message)
             if response.stream is None:
@@ -35,14 +39,16 @@ class ObserveStream(LastingStream):
             self._start(self._handled(b""))
 
     def begin(self, name: bytes) -> None:
-        """Send the leaders of this election."""
+        """Start sending the current leader of the election `name`, and each new leader."""
         self._send(b"")
         server = self._server
         self._observation = Observation(
             server.service, server.hub, name, lambda response: framed(encode(response)), self._failed, shares_outlet=True
         )
         self._observation.begin(self, self.needs_leader)
-        if self._stream.is_over:  # There was no memory for the first message.
+        # The stream was closed during this method, because the node had no memory for the first message. Clean up the
+        # observation.
+        if self._stream.is_over:
             self._observation.remove()
 
     def resumed(self) -> None:
@@ -78,4 +84,4 @@ class ObserveStream(LastingStream):
         return b""
 
     def end(self, last: bytes) -> None:
-        """Do nothing: in gRPC, the error is in the trailers, which have ended the stream."""
+        """Do nothing: `_failed` has already sent the error in the gRPC trailers, which ends the stream."""

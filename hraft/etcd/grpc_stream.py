@@ -1,4 +1,4 @@
-"""One call of gRPC: the messages and the status in a stream of HTTP/2."""
+"""Handles one gRPC call: reads its messages from an HTTP/2 stream, and sends the responses and the final status."""
 
 from __future__ import annotations
 
@@ -26,15 +26,16 @@ from hraft.web.store.watch_hub import Hub
 _log = Logger()
 T = TypeVar("T", bound=Struct)
 
-#: Limits of etcd and of its library for gRPC.
+#: etcd's size limit for a request. It is checked after decompression.
 REQUEST_BYTES = 1536 * 1024
+#: The size limit of etcd's gRPC library for a received message. It is checked before decompression.
 MESSAGE_BYTES = 2 * 1024 * 1024
 
 _HEAD: Final = ((b":status", b"200"), (b"content-type", b"application/grpc"))
 _DONE: Final = ((b"grpc-status", b"0"), (b"grpc-message", b""))
 CODE: Final = b"grpc-status"
 MESSAGE: Final = b"grpc-message"
-#: Characters that are not percent-encoded in an error message: all of ASCII but "%".
+#: The characters that are not percent-encoded in an error message: all printable ASCII characters except "%".
 _PLAIN: Final = "".join(map(chr, range(32, 127))).replace("%", "")
 _DEFECT: Final = EtcdError(INTERNAL, "etcdserver: internal error; see the log of this node")
 STOPPED: Final = EtcdError(UNAVAILABLE, "etcdserver: server stopped")
@@ -45,7 +46,11 @@ def _error_headers(error: EtcdError) -> Headers:
 
 
 def error_response(error: BaseException, problem: Problem | None) -> Response:
-    """Return the response to an error. Its status is only counted; clients get the headers."""
+    """Return the response for an error.
+
+    The client receives only the headers, which contain the gRPC status. The HTTP status is not sent; it is set so that the node's
+    request counters record the error.
+    """
     found = error_of(error)
     if found is None:
         _log.failure("a call of etcd's gRPC API failed", Failure(error))
@@ -66,22 +71,27 @@ class Server(Protocol):
     api: Api
     service: EtcdService
     hub: Hub
-    #: The time to begin and end watches. One frame can have a thousand requests, and one stream all watches.
+    #: Limits the time that each event loop iteration spends on creating and removing watches. The limit is needed because one
+    #: HTTP/2 frame can contain a thousand requests, and one closing stream can own all watches of the node.
     watch_requests: LongWork
 
 
 def _request_of(stream: Http2Stream, message: bytes = b"") -> Request:
-    """Return the call of the method that a stream names."""
+    """Wrap a gRPC message in an HTTP request, with the stream's method path and credentials."""
     headers = stream.headers
     token = headers.get(b"token") or headers.get(b"authorization")
     path = headers.get(b":path", b"")
     credentials = () if token is None else ((b"authorization", token),)
-    # Without a host: it is checked against foreign web pages, which cannot use gRPC.
+    # Leave the host empty. The Host check only protects against requests from foreign web pages, and those cannot use gRPC.
     return Request(b"POST", path, b"", message, credentials, b"", stream.peer, "", "", stream.sender)
 
 
 class GrpcStream:
-    """Takes messages from a stream, and handles them one after the other."""
+    """The base class for gRPC calls. It reads messages from an HTTP/2 stream, and passes them to `handle` one at a time.
+
+    While `handle` is waiting, further messages stay in the stream's buffer, and HTTP/2 flow control limits how much more the
+    client can send. When the client has ended its side of the stream and every message is handled, `_all_handled` is called.
+    """
 
     def __init__(self, server: Server, stream: Http2Stream) -> None:
         self._server = server
@@ -96,7 +106,7 @@ class GrpcStream:
 
     @property
     def is_busy(self) -> bool:
-        """Whether the node works for this client."""
+        """Whether the node is currently doing work for this stream."""
         return self._working is not None
 
     # --- called by the connection ----------------------------------------------------------------
@@ -112,13 +122,13 @@ class GrpcStream:
         self._work()
 
     def paused(self) -> None:
-        """Do nothing: whoever sends much looks itself."""
+        """Do nothing when the send buffer fills up. Subclasses that send a lot of data check `is_full` themselves."""
 
     def resumed(self) -> None:
-        """Do nothing, as in `paused`."""
+        """Do nothing when the send buffer has drained. Subclasses that wait for buffer space override this method."""
 
     def stopping(self) -> None:
-        """Do nothing: a call that has begun is answered."""
+        """Do nothing when the node begins to shut down, so that a call in progress still gets its response."""
 
     def closed(self) -> None:
         working, self._working = self._working, None
@@ -132,7 +142,10 @@ class GrpcStream:
         return self._stream.trailers is None and not self._stream.is_over
 
     def _next_message(self) -> bytes | None:
-        """Take the next message if it is complete. The others stay in the stream, where the memory budget counts them."""
+        """Remove and return the next message, or return None if it has not arrived completely.
+
+        The messages after it stay in the stream's buffer, where they count against the node's memory budget.
+        """
         unread = self._stream.unread
         if len(unread) < 5:
             return None
@@ -150,7 +163,10 @@ class GrpcStream:
         return message
 
     def _work(self) -> None:
-        """Handle the next message, unless one is being handled. Meanwhile, the client can only fill its window."""
+        """Handle the buffered messages in order. Do nothing while an earlier message is still being handled.
+
+        During that time, the client can send only as much as its HTTP/2 flow control window still allows.
+        """
         stream = self._stream
         while self._working is None and self._is_open:
             try:
@@ -176,13 +192,13 @@ class GrpcStream:
             working.addBoth(self._continue)
 
     def _continue(self, _: object) -> None:
-        if self._working is not None:  # Otherwise, the stream is over.
+        if self._working is not None:  # `_working` is None if the stream was closed in the meantime.
             self._working = None
             self._stream.set_reading(True)
             self._work()
 
     async def _admit(self, size_bytes: int) -> None:
-        """End the stream unless its client may make the connection buffer so much."""
+        """Check that the client may make the connection buffer `size_bytes` of request data. If not, end the stream."""
         checking = self._server.api.check_head(_request_of(self._stream), size_bytes)
         problem = await checking if isinstance(checking, Deferred) else checking
         if problem is None:
@@ -197,7 +213,9 @@ class GrpcStream:
         except EtcdError as error:
             self._reject(error)
         except Exception:
-            if not self._stream.is_over:  # Otherwise, the client has cancelled the call.
+            # Log the exception unless the stream is already closed. A closed stream means that the client has cancelled the call,
+            # which raises an exception here but is not a bug.
+            if not self._stream.is_over:
                 _log.failure("a call of etcd's gRPC API failed")
                 self._fail(_DEFECT)
         self._stream.taken_bytes = 0
@@ -207,7 +225,7 @@ class GrpcStream:
         raise NotImplementedError
 
     def _all_handled(self) -> None:
-        """The client will send no more, and has its answers."""
+        """Do nothing by default. Called when the client has ended its side of the stream and every message is handled."""
 
     async def _ask(self, message: bytes) -> Response:
         answer = self._server.api.resource.respond(_request_of(self._stream, message))
@@ -216,7 +234,7 @@ class GrpcStream:
     # --- responses -------------------------------------------------------------------------------
 
     def _send(self, data: bytes) -> None:
-        """Send messages that are framed."""
+        """Send one or more messages that already have their gRPC length prefix (see `framed`)."""
         self._stream.send(data, _HEAD)
         self._has_begun = True
 
@@ -227,7 +245,7 @@ class GrpcStream:
         self._finish(_error_headers(error))
 
     def _reject(self, error: EtcdError | Problem) -> None:
-        """End the stream because of a message that does not reach its method."""
+        """End the stream with an error, and record the rejected request. Use this if a message does not reach its route."""
         if self._is_open:
             response = error_response(error, None)
             self._server.api.refused(_request_of(self._stream), response)
@@ -249,10 +267,10 @@ def _decompressed(message: bytes, encoding: bytes) -> bytes:
 
 
 class UnaryStream(GrpcStream):
-    """A call with one message and one answer."""
+    """A unary gRPC call: one request message and one response message."""
 
     async def handle(self, message: bytes) -> None:
-        """Answer the call. Further messages mean nothing."""
+        """Send the response and end the stream, so that any further messages are ignored."""
         response = await self._ask(message)
         if CODE in dict(response.headers):
             self._finish(response.headers)
@@ -263,5 +281,6 @@ class UnaryStream(GrpcStream):
         if self._stream.unread:
             self._reject(EtcdError(INTERNAL, "grpc: the last message is incomplete"))
         else:
-            # Without a message, it can only be the call itself that is wrong.
+            # The client ended the stream without sending a message, so only the call itself can be wrong (an unknown method, for
+            # example). Handle the call with an empty message, which reports any such error.
             self._start(self._handled(b""))

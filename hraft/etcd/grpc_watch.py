@@ -1,4 +1,4 @@
-"""`Watch/Watch`: a stream in which a client begins and ends any number of watches."""
+"""`Watch/Watch`: a gRPC stream in which a client creates and cancels any number of watches."""
 
 from __future__ import annotations
 
@@ -19,17 +19,18 @@ from hraft.kv.store import KeyValueStore
 from hraft.long_work import Steps, no_steps
 from hraft.web.store.watch_hub import Watcher
 
-#: The key and the end of a range together. No key is nearly as long, and a watch keeps them in memory.
+#: The maximum combined size of a watch's key and range end. The limit exists because a watch keeps both in memory. It is far
+#: above the size of any valid key.
 RANGE_BYTES = 4 * limits.KEY_BYTES
 
 
 class WatchStream(LastingStream):
-    """Any number of watches."""
+    """The `Watch/Watch` call, which multiplexes any number of watches over one gRPC stream."""
 
     def __init__(self, server: Server, stream: Http2Stream) -> None:
         super().__init__(server, stream)
         self.hub = server.hub
-        #: By the number that the client knows.
+        #: The active watches, by the watch id that the client uses for them.
         self._watches: dict[int, _Watch] = {}
         self._next_number = 0
         self._send(b"")
@@ -40,7 +41,7 @@ class WatchStream(LastingStream):
 
     @property
     def is_full(self) -> bool:
-        """Whether the client does not read fast enough."""
+        """Whether the send buffer is full, because the client does not read fast enough."""
         return self._stream.is_full
 
     def resumed(self) -> None:
@@ -51,7 +52,7 @@ class WatchStream(LastingStream):
         self._remove_all()
 
     def interrupt(self, error: EtcdError) -> None:
-        """End all watches, so that the client begins them anew, here or on another node."""
+        """End the stream and all its watches with `error`, so that the client creates them again on this or another node."""
         super().interrupt(error)
         self._remove_all()
 
@@ -68,7 +69,7 @@ class WatchStream(LastingStream):
         self._server.watch_requests.spend(self.hub.clock.seconds() - began_seconds)
 
     async def handle(self, message: bytes) -> None:
-        """Begin or end a watch, or report the progress."""
+        """Handle one request: create a watch, cancel a watch, or report progress."""
         if self._server.watch_requests.is_over:
             await self._server.watch_requests.start(no_steps())
         try:
@@ -84,7 +85,9 @@ class WatchStream(LastingStream):
                 self._send(watch.view.message(canceled=True))
         elif request.progress_request is not None:
             await self._report_progress(message)
-        if not self._watches:  # Without a watch, the guard does not end this stream when its user is removed.
+        # Stop treating a stream without watches as logged in. When a user is removed, the access control ends streams only
+        # through their watches, so it would not end this stream.
+        if not self._watches:
             self._stream.forget_user()
 
     async def _create(self, wanted: WatchCreateRequest, message: bytes) -> None:
@@ -110,7 +113,7 @@ class WatchStream(LastingStream):
             response.stream(watch)
         elif error.code == UNAVAILABLE:
             self.interrupt(error)
-        elif error.code == UNAUTHENTICATED:  # After exactly this reason, the Go client logs in again.
+        elif error.code == UNAUTHENTICATED:  # etcd's Go client logs in again only if it gets exactly this reason text.
             self._refuse(f"rpc error: code = Unauthenticated desc = {error}")
         else:
             self._refuse(str(error))
@@ -134,7 +137,10 @@ class WatchStream(LastingStream):
         self._send(framed(encode(refusal)))
 
     async def _report_progress(self, message: bytes) -> None:
-        """Tell the revision up to which all events were sent, unless a watch lags. Then the client asks again."""
+        """Send the client the revision up to which all events of this stream's watches have been sent.
+
+        Send nothing if one of the watches lags behind. The client then repeats its request.
+        """
         error = error_in(await self._ask(message))
         if error is not None:
             if error.code != UNAVAILABLE:
@@ -156,7 +162,11 @@ class WatchStream(LastingStream):
 
 
 class _Watch:
-    """One watch of a stream. For the hub it is a stream of its own, and for the guard a response that it can abort."""
+    """One of the watches in a `WatchStream`.
+
+    The watch hub, which delivers the events, treats this object as a separate stream (`is_full`, `send`, `end`). The access
+    control (`hraft.web.guard`) treats it as a streamed response that it can abort (`is_revoked`, `abort`, `when_ended`).
+    """
 
     def __init__(self, owner: WatchStream, view: GrpcWatch) -> None:
         self._owner = owner
@@ -166,7 +176,7 @@ class _Watch:
         self.is_revoked = False
 
     def begin(self, store: KeyValueStore, since: int | None) -> None:
-        """Send the changes after this revision of the store, or new ones only."""
+        """Start sending the changes after the store revision `since`. If `since` is None, send only future changes."""
         since = self.view.skip_quiet(store, since)
         if since is not None and since < store.oldest_revision:
             self.send(self.view.begin(store.revision))
@@ -175,7 +185,7 @@ class _Watch:
             self.watcher = self._owner.hub.add(self.view, since, self, self._owner)
 
     def remove(self) -> None:
-        """Send nothing more."""
+        """Unregister this watch, so that it sends no more messages."""
         watcher, self.watcher = self.watcher, None
         if watcher is not None:
             self._owner.hub.remove(watcher)
@@ -200,7 +210,11 @@ class _Watch:
             self._owner.send(data)
 
     def end(self, last: bytes) -> None:
-        """The hub has ended this watch. Without a last message, the client has to use another node."""
+        """Remove this watch, which the hub has ended, and send `last` as its final message.
+
+        An empty `last` means that this node cannot continue the watch. The whole stream is then ended, so that the client
+        switches to another node.
+        """
         self._owner.forget(self)
         self.remove()
         if last:

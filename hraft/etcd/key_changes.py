@@ -1,4 +1,8 @@
-"""Wakes calls that wait for changes of some keys. Unlike a watch, they need no leader, and read the store after a gap."""
+"""Wakes up lock and election calls when the keys that they wait for change.
+
+Unlike a watch, a subscription works without a leader, and it may miss events. After missed events, the subscriber reads the
+current state from the store.
+"""
 
 from __future__ import annotations
 
@@ -17,9 +21,9 @@ from hraft.node import NodeService
 from hraft.turn_share import LOCKS_TURN_SECONDS
 from hraft.web.store.watch_hub import Interests
 
-#: Events that are kept for a subscription that is busy.
+#: The maximum number of events that are queued for a busy subscriber. On overflow, they are replaced by a single None.
 KEPT_EVENTS_COUNT = 64
-#: Events of the history that are read in one step.
+#: The number of history events to read before yielding, so that the event loop is not blocked.
 STEP_EVENTS_COUNT = 256
 
 _Range: TypeAlias = tuple[bytes, bytes | None]
@@ -34,21 +38,21 @@ def _add(events: _Events, event: Event | None) -> None:
 
 
 class Subscription:
-    """The changes of some keys since it began."""
+    """A queue of the changes to the subscribed keys since the subscription began."""
 
     def __init__(self) -> None:
         self._events: _Events = deque()
         self._waiting: Deferred[None] | None = None
 
     async def next(self) -> Event | None:
-        """Return the next event. None stands for any number of events that were missed."""
+        """Wait for the next event and return it. None means that an unknown number of events were missed."""
         if not self._events:
             self._waiting = Deferred()
             await self._waiting
         return self._events.popleft()
 
     def deliver(self, events: _Events) -> None:
-        """Add events, and let the call continue that waits for them."""
+        """Queue the events, and wake up the coroutine that is waiting in `next`, if there is one."""
         for event in events:
             _add(self._events, event)
         waiting, self._waiting = self._waiting, None
@@ -57,7 +61,10 @@ class Subscription:
 
 
 class KeyChanges:
-    """All subscriptions of one node, which it observes. A change costs one look-up, however many there are."""
+    """Delivers the changes that one node applies to all subscriptions on that node.
+
+    Finding the subscriptions for a changed key takes one lookup, regardless of the number of subscriptions.
+    """
 
     def __init__(self, node: NodeService, clock: IReactorTime) -> None:
         self._node = node
@@ -74,7 +81,11 @@ class KeyChanges:
 
     @contextmanager
     def of(self, *ranges: _Range) -> Iterator[Subscription]:
-        """Subscribe to different ranges as in `hraft.kv.commands`. The first events may be older than the subscription."""
+        """Subscribe to changes in the given key ranges for the duration of a `with` block.
+
+        Each range is a (start, end) pair as in `hraft.kv.commands`, and no range may be given twice. The first events that are
+        delivered may have happened before the subscription began.
+        """
         if not self._subscriptions:
             self._position = self._store.revision
         subscription = Subscription()
@@ -95,15 +106,21 @@ class KeyChanges:
                 self.delivering.stop()
 
     def applied(self) -> None:
-        """Deliver the changes later, because the calls that continue then use the node."""
+        """Schedule the delivery of new changes. The node calls this method after it has applied log entries.
+
+        Delivery happens in a later event loop iteration, because the subscribers that it wakes up call back into the node.
+        """
         if self._subscriptions and not self.delivering.jobs_count:
             self.delivering.start(self._deliver())
 
     def leading(self, term: int | None) -> None:
-        """Do nothing: it does not matter which node leads."""
+        """Ignore a leadership change. Subscriptions work the same on leaders and followers."""
 
     def _deliver(self) -> Steps[None]:
-        """Deliver in rounds, each with all changes that have come during the last one. So fast changes cause no backlog."""
+        """Deliver changes in rounds until the subscriptions have caught up with the store.
+
+        Each round delivers all changes that arrived during the previous round, so a high write rate builds up no backlog.
+        """
         while self._position < (revision := self._store.revision):
             changed: dict[_Range, _Events] = {}
             self._read_some(changed)
@@ -116,7 +133,7 @@ class KeyChanges:
                     yield
 
     def _read_some(self, changed: dict[_Range, _Events]) -> None:
-        """Add the next events of the history to the ranges that contain their keys."""
+        """Read the next batch of history events, and add each one to `changed` under every subscribed range with its key."""
         store, events_count = self._store, 0
         if store.kept_revision > self._position:
             changed.update((keys, deque([None])) for keys in self._subscriptions)

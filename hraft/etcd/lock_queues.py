@@ -1,10 +1,13 @@
-"""The queues of locks and elections, as etcd's clients keep them: the oldest key below `NAME/` holds the lock.
+"""Waiting in the queues of etcd locks and elections.
 
-Each waiter only looks at its own key and at the one before it, so a release wakes one of them. It waits on the data of this node,
-which needs no leader, and confirms the result with a linearizable read.
+The queues have the layout that etcd clients use: each contender puts a key under `NAME/`, and the oldest key holds the lock.
 
-All calls with one name and lease share a key. A cancelled call may only delete it if its own put was the last one. So each put is
-made in a session, which stores its result even if the response is lost.
+Each waiter follows only its own key and the key just ahead of it, so releasing a lock wakes a single waiter. Waiting uses this
+node's local data, which works without a leader. When its key is first, the waiter confirms that with a linearizable read.
+
+All calls with the same lock name and lease share one key. A cancelled call may delete that key only if its own put was the last
+write to it, so the call needs the result of its put. Each put is therefore made in a session, in which the store keeps the result
+even if the response is lost.
 """
 
 from __future__ import annotations
@@ -36,15 +39,16 @@ from hraft.web.plans import submit_and_apply
 _log = Logger()
 T = TypeVar("T")
 
-#: Calls that wait for a lock or an election, or observe one, on one node.
+#: The maximum number of calls on one node that wait for a lock, wait for an election, or observe an election.
 WAITING_CALLS_COUNT = 10_000
-#: The pause before a request that has found no leader is repeated.
+#: The delay before retrying a request that failed because there was no leader.
 RETRY_SECONDS = 0.5
-#: The last calls that have got a lock, and are remembered.
+#: The number of most recent lock acquisitions that `LockQueues._granted` remembers.
 _GRANTED_COUNT = 10_000
-#: No user can have this name. So these sessions have their own share, and no user can write in them.
+#: The owner of the sessions in which lock keys are put. It is not a valid user name, so these sessions have their own quota, and
+#: no user can write in them.
 _SESSION_OWNER = "etcd locks"
-#: Errors that end when the cluster has a leader again.
+#: Temporary errors, which stop occurring when the cluster has a leader again.
 _PASSING: Final = (errors.NotLeader, errors.ProposalDropped, errors.ReadFailed, errors.PeerUnreachable, errors.OutcomeUnknown)
 
 
@@ -53,7 +57,13 @@ def _stopped() -> EtcdError:
 
 
 class LockQueues:
-    """The calls of one node that wait for locks and elections. They raise EtcdError, or errors that `error_of` translates."""
+    """Runs the calls on one node that wait for a lock or an election.
+
+    A call puts its key into the queue (`_join`), and waits until no older key is left (`_wait_until_first`). If the call fails or
+    is cancelled, a background task deletes its key (`_leave`).
+
+    The calls raise either EtcdError or an error that `error_of` can translate.
+    """
 
     is_open_after_removal = False
 
@@ -63,14 +73,16 @@ class LockQueues:
         self._changes = KeyChanges(node, clock)
         self._orders = QueueOrders(lambda: self._store)
         self._searching = LongWork(clock, LOCKS_TURN_SECONDS)
-        #: Ends many calls.
+        #: Ends large numbers of calls a few at a time, so that the event loop is not blocked.
         self.endings = LongWork(clock, LOCKS_TURN_SECONDS)
-        #: The work in progress, and whether each is the call of a client. The others put or delete the key of a call.
+        #: The running tasks. The value is True for a client's call, and False for a background task that puts or deletes the key
+        #: of a call.
         self._tasks: dict[Deferred[Any], bool] = {}
         self._is_stopped = False
-        #: Sessions without a put in progress, each with its next serial.
+        #: The (session id, next serial number) of each session that has no put in progress and can be reused.
         self._idle_sessions: list[tuple[int, int]] = []
-        #: The revisions of the puts of calls that have got a lock, oldest first.
+        #: An ordered set, oldest first. For each recent call that acquired a lock, it holds the revision at which the call put
+        #: its key.
         self._granted: OrderedDict[int, None] = OrderedDict()
 
     @property
@@ -78,7 +90,7 @@ class LockQueues:
         return cast(KeyValueStore, self._node.state_machine)
 
     def check(self) -> None:
-        """Raise EtcdError if no further call can wait."""
+        """Raise EtcdError if a new call cannot wait here, because the node is stopping or has too many waiting calls."""
         if self._is_stopped:
             raise _stopped()
         if len(self._tasks) >= WAITING_CALLS_COUNT:
@@ -91,21 +103,27 @@ class LockQueues:
         self.endings.begin(_cancel_all(list(self._tasks)))
 
     def interrupt(self) -> None:
-        """End the calls that wait or observe, because the node pauses. Their keys are deleted when the cluster serves again."""
+        """End the calls that wait or observe, because the node temporarily stops serving clients.
+
+        The background tasks keep running, so the keys of these calls are deleted when the cluster serves again.
+        """
         self.endings.begin(_cancel_all([task for task, is_call in self._tasks.items() if is_call]))
 
     def when_stopped(self) -> Deferred[None]:
-        """After `stop`, fire when all calls have ended, and have asked the node to delete their keys."""
+        """Return a Deferred that fires when all calls have ended and have requested the deletion of their keys.
+
+        Call `stop` first.
+        """
         return self.endings.after_present_jobs()
 
     def _start(self, work: Coroutine[Any, Any, T], is_call: bool = True) -> Deferred[T]:
-        """Run work that ends when the node stops."""
+        """Run a coroutine as a task that `stop` cancels. `is_call` is False for a background task, which `interrupt` spares."""
 
         def ended(result: Any) -> Any:
             del self._tasks[task]
             if not isinstance(result, Failure):
                 return result
-            result.cleanFailure()  # Its traceback is a reference cycle with the frames of the call.
+            result.cleanFailure()  # Drop the traceback, which forms a reference cycle with the frames of the call.
             if self._is_stopped and result.check(CancelledError):
                 return Failure(_stopped())
             return result
@@ -115,7 +133,7 @@ class LockQueues:
         return task.addBoth(ended)
 
     async def _with_retries(self, attempt: Callable[[], Awaitable[T]]) -> T:
-        """Repeat a request until there is a leader. It must be safe to repeat."""
+        """Call `attempt`, and retry it for as long as it fails for lack of a leader. `attempt` must be idempotent."""
         while True:
             try:
                 return await attempt()
@@ -125,7 +143,7 @@ class LockQueues:
             await deferLater(self._clock, RETRY_SECONDS)
 
     async def submit(self, command: Command) -> Result:
-        """Commit a command, and wait until this node has applied it. Raise the error of a rejected one."""
+        """Commit a command, and return its result once this node has applied it. If the store rejects it, raise that error."""
         applied = await submit_and_apply(self._node, encode_command(command, self._node.feature_level))
         result = result_of(applied.result)
         if isinstance(result, NotDone | Refused):
@@ -135,9 +153,10 @@ class LockQueues:
     # --- waiting ---------------------------------------------------------------------------------
 
     def acquire(self, name: bytes, put: Put, check_user: Callable[[], None]) -> Deferred[Record]:
-        """Put a key into a queue, and fire with its record when it is the first one. Cancelling leaves the queue.
+        """Put a key into the queue `name`, and return a Deferred that fires with the key's record when the key is first.
 
-        A key that is there already keeps its place. `check_user` raises an error if the user may no longer have the lock.
+        Cancelling the Deferred leaves the queue. If the key is already in the queue, it keeps its position. `check_user` is
+        called before the lock is granted, and must raise an error if the user has lost the permission to hold the lock.
         """
         return self._start(self._acquire(name, put, check_user))
 
@@ -146,7 +165,8 @@ class LockQueues:
         if held is not None:
             check_user()
             return held
-        # A write cannot be withdrawn. So it continues after a cancellation, and then its key is removed.
+        # A submitted write cannot be withdrawn. The put therefore runs as a separate task, which continues if this call is
+        # cancelled. In that case, `leave` removes the key after the put has finished.
         joined = Deferred[Record]()
         joining = self._start(self._join(put, lambda: joined.called), is_call=False)
 
@@ -163,7 +183,9 @@ class LockQueues:
         try:
             own = await joined
             await self._wait_until_first(name, put.key, own)
-            if self._is_stopped:  # The calls before this one have left because of the stop.
+            # Do not grant the lock during a shutdown. This key may be first only because the shutdown cancelled the calls ahead
+            # of it.
+            if self._is_stopped:
                 raise _stopped()
             check_user()
         except Exception:
@@ -175,15 +197,17 @@ class LockQueues:
         return own
 
     async def _held(self, put: Put) -> Record | None:
-        """Return the record of a key that has the lock already, if it needs no put.
+        """Return the key's record if the key already holds the lock and `put` can be skipped. Otherwise return None.
 
-        A put protects a key from `_leave` of a cancelled call, which may be delayed on any node. That is only needless if the
-        last put belongs to a call that has succeeded.
+        Normally a call must put its key even if the key exists. An earlier, cancelled call with the same key may still be about
+        to delete it in `_leave`, on any node, and a new put makes that deletion a no-op. The put can be skipped only if the key
+        was last written by a call that acquired the lock, because such a call never runs `_leave`.
         """
         own = self._store.get(put.key)
         if own is None or own.mod_revision not in self._granted or own.value != put.value:
             return None
-        await self._node.confirm_read()  # Without a leader, this fails like the put, so that the client tries another node.
+        # Without a leader, `confirm_read` fails just as the skipped put would have, so that the client tries another node.
+        await self._node.confirm_read()
         return own if self._store.get(put.key) == own and self._store.lease(own.lease) is not None else None
 
     async def _join(self, put: Put, is_cancelled: Callable[[], bool]) -> Record | None:
@@ -198,18 +222,25 @@ class LockQueues:
                 return await self._put_once(Once(session, serial, Transaction((), (put,))), is_cancelled)
             except (errors.SessionExpired, errors.SerialExpired, errors.SerialReused):
                 is_usable = False
-                self._idle_sessions.clear()  # The others were used less recently.
+                # The other idle sessions were used less recently than this one, so they have probably expired. Discard them.
+                self._idle_sessions.clear()
             finally:
                 if is_usable:
                     self._idle_sessions.append((session, serial + 1))
         return None
 
     async def _put_once(self, command: Once, is_cancelled: Callable[[], bool]) -> Record | None:
-        """Find out the outcome of a put, however long that takes. An error could leave a key for which no call waits."""
+        """Submit a put, and retry until its outcome is known, however long that takes.
+
+        Return the key's record, or None if the call was cancelled and the put had no effect. Raising an error while the outcome
+        is unknown could leave a key in the queue for which no call waits.
+        """
 
         async def repeat() -> Result | None:
             if is_cancelled():
-                # A late put would replace the key of the client's next call. So use up its serial, unless the put has done so.
+                # The call is cancelled, but its put may still be in flight, and could overwrite the key of the client's next
+                # call. Submit an empty transaction with the same serial number, so that the store will not execute the put.
+                # SerialReused means that the put was already executed; submitting it again below then returns its stored result.
                 with suppress(errors.SerialReused):
                     await self.submit(Once(command.client, command.serial, Transaction((), ())))
                     return None
@@ -232,7 +263,8 @@ class LockQueues:
                 while self._is_there(*before):
                     self._check_is_queued(key, own)
                     await changes.next()
-        # No older key can appear. But the lease may have ended, without this node knowing yet.
+        # The key is first in this node's data, and no older key can appear. But this node may lag, and the key's lease may
+        # already have ended. So catch up with the leader, and check the key again.
         await self._with_retries(self._node.confirm_read)
         self._check_is_queued(key, own)
 
@@ -240,35 +272,42 @@ class LockQueues:
         return present_record(self._store, key, record.create_revision) is not None
 
     def _check_is_queued(self, key: bytes, own: Record) -> None:
-        # The keys of a large lease are deleted some time after its end.
+        # Check the lease as well as the key. If a lease has many keys, they are deleted only some time after it ends.
         if not self._is_there(key, own) or self._store.lease(own.lease) is None:
             raise EtcdError(UNKNOWN, "mutex: session is expired")
 
     async def _leave(self, name: bytes, key: bytes, own: Record) -> None:
-        """Delete the key of a call that has failed, unless another call with the same lease may have the lock by it."""
+        """Delete the key of a failed call, unless another call with the same lease may hold the lock through that key."""
         deletion: DeleteRange | Transaction = DeleteRange(key, None)
-        if own.version > 1:  # An earlier call has created the key, and has the lock if no key is older.
+        # An earlier call created the key, and that call holds the lock if the key is the oldest in the queue. So delete the key
+        # only if an older key exists.
+        if own.version > 1:
             start, end = queue_of(name)
             deletion = Transaction((Compare(start, "create_revision", ">", own.create_revision - 1, end),), (), (deletion,))
-        # A later call has put the key again.
+        # Delete nothing if a later call has put the key again, which changes its `mod_revision`.
         command = Transaction((Compare(key, "mod_revision", "=", own.mod_revision),), (deletion,))
         await self._with_retries(lambda: self.submit(command))
 
     async def _find(self, name: bytes, before: int | None) -> Queued | None:
-        """Return the last key of a queue before a revision, or without a revision the first key, as it is at the return."""
+        """Return the newest key in the queue `name` that was created before the revision `before`, with its record.
+
+        If `before` is None, return the oldest key. Return None if there is no such key. The result is up to date with this node's
+        store at the moment when this method returns.
+        """
         found = self._searching.run(self._orders.find(name, before))
         return await found if isinstance(found, Deferred) else found
 
     # --- observing -------------------------------------------------------------------------------
 
     async def first(self, name: bytes) -> Queued | None:
-        """Return the key that leads an election, by the data of this node."""
+        """Return the key and record of an election's leader according to this node's local data, or None if it has none."""
         return await self._find(name, None)
 
     def observe(self, name: bytes, send: Callable[[int, bytes, Record], Awaitable[None]]) -> Deferred[None]:
-        """Call `send(revision, key, record)` with the leader's key and with each change of it, until this is cancelled.
+        """Call `send(revision, key, record)` for the current leader of an election, and whenever the leader's key changes.
 
-        While `send` is slow, some changes are left out, but never the last one.
+        Observing continues until the returned Deferred is cancelled. If `send` is slow, some changes are skipped, but the latest
+        change is always sent.
         """
         return self._start(self._observe(name, send))
 
@@ -277,7 +316,8 @@ class LockQueues:
         while True:
             leader = await self.first(name)
             revision = self._store.revision
-            # While there is a leader, the other candidates do not matter.
+            # If the election has a leader, subscribe only to the leader's key, because the other candidates do not matter until
+            # it is deleted. If there is no leader, subscribe to the whole queue.
             with self._changes.of(queue_of(name) if leader is None else (leader[0], None)) as changes:
                 if leader is not None and leader != last:
                     last = leader
@@ -298,6 +338,6 @@ def _cancel_all(tasks: list[Deferred[Any]]) -> Steps[None]:
 
 
 def _log_defect(failure: Failure) -> None:
-    """Ignore an expected error: the key then stays until its lease ends."""
+    """Log an unexpected failure to delete a lock key. Ignore expected errors; the key then remains until its lease ends."""
     if failure.value is None or error_of(failure.value) is None:
         _log.failure("a call could not leave the queue of a lock", failure)

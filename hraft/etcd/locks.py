@@ -1,4 +1,4 @@
-"""The calls of etcd's services Lock (`v3lockpb`) and Election (`v3electionpb`). `hraft.etcd.lock_queues` does the waiting."""
+"""The calls of etcd's Lock (`v3lockpb`) and Election (`v3electionpb`) services. `hraft.etcd.lock_queues` does the waiting."""
 
 from __future__ import annotations
 
@@ -42,14 +42,17 @@ from hraft.web.store.watch_hub import WATCH_LOOK_SECONDS, Hub, Stream
 
 _log = Logger()
 
-#: A call without a lease gets one, which is not renewed, as in etcd.
+#: The TTL of the lease that is granted for a lock or campaign request without a lease. As in etcd, it is not renewed.
 DEFAULT_TTL_SECONDS: Final = 60
 
 
 def _acquired(
     service: EtcdService, request: Request, name: bytes, lease: int, value: bytes, answer: Callable[[bytes, Record], Any]
 ) -> Plan[Any]:
-    """Wait until the key of this lease is the first of a queue, and return `answer(key, record)`."""
+    """Return a plan that joins the queue `name`, waits until its key is first, and then returns `answer(key, record)`.
+
+    The key is `name`, a slash, and the lease id in hexadecimal. If `lease` is 0, a new lease is granted.
+    """
     if lease < 0:
         raise LeaseNotFound
     check_key(b"%b/%x" % (name, lease or 2**63 - 1))
@@ -83,7 +86,7 @@ def _written(service: EtcdService, transaction: Transaction) -> Plan[HeaderRespo
 
 
 def lock(service: EtcdService, message: LockRequest, request: Request) -> Plan[LockResponse]:
-    """Wait for a lock. It is held until its key is deleted, or its lease ends."""
+    """Wait for a lock. The client holds the lock until the lock key is deleted or its lease ends."""
     return _acquired(service, request, message.name, message.lease, b"", lambda key, _: LockResponse(service.header(), key))
 
 
@@ -103,17 +106,22 @@ def campaign(service: EtcdService, message: CampaignRequest, request: Request) -
 
 
 def _leadership(leader: LeaderKey | None) -> tuple[LeaderKey, Compare]:
-    """Return the key of a request, and the comparison that it is still the one that has won."""
+    """Validate the `leader` field of a request. Return it with a comparison that is true while that key is still the leader.
+
+    The comparison checks the create revision, so it fails if the key was deleted, even if it was then created again.
+    """
     if leader is None:
         raise EtcdError(UNKNOWN, '"leader" field must be provided')
     check_key(leader.key)
-    if leader.rev <= 1:  # No key has such a revision. In the store, 0 would match a missing key.
+    # No key has an etcd revision of 1 or less, so return a comparison that is always false. The comparison below would turn 1
+    # into the store revision 0, which matches a missing key.
+    if leader.rev <= 1:
         return leader, Compare(leader.key, "version", "<", 0)
     return leader, Compare(leader.key, "create_revision", "=", leader.rev - 1)
 
 
 def proclaim(service: EtcdService, message: ProclaimRequest, request: Request) -> Plan[HeaderResponse]:
-    """Change the value of the leader. Its key keeps its lease."""
+    """Change the value of the election leader's key. The key keeps its lease."""
     leader, is_leader = _leadership(message.leader)
 
     def answer(result: Result) -> HeaderResponse:
@@ -132,7 +140,7 @@ def resign(service: EtcdService, message: ResignRequest, request: Request) -> Pl
 
 
 def current_leader(service: EtcdService, message: LeaderRequest, request: Request) -> Plan[LeaderResponse]:
-    """Return the key that leads an election."""
+    """Return the key and value of an election's current leader."""
     check_key(message.name + b"/")
 
     async def ask(node: NodeService) -> LeaderResponse:
@@ -153,10 +161,14 @@ def before_observing(service: EtcdService, message: LeaderRequest) -> Plan[int]:
 
 
 class Observation:
-    """Sends the leaders of an election to one stream, which calls `has_room` and `remove` as it would at a hub.
+    """Sends the current leader of an election, and each new leader, to one stream.
 
-    `encoded` returns a message, and `last` that with which the stream ends after an error. The observation counts as a watch of
-    `hub`; with `shares_outlet`, as one in a stream of gRPC.
+    This class stands in for the watch hub: the stream calls `is_full`, `has_room` and `remove` here, as a watch stream would call
+    them on `Hub`.
+
+    `encoded` is a function that encodes one response. `last` is a function that returns the stream's final message for an error.
+    The observation counts against the watch limit of `hub`: the limit for gRPC watches if `shares_outlet` is true, and the limit
+    for HTTP watches if it is false.
     """
 
     def __init__(
@@ -179,7 +191,10 @@ class Observation:
         self._timer: IDelayedCall | None = None
 
     def begin(self, stream: Stream, needs_leader: bool) -> Observation:
-        """Send the present leader, if there is one, and all later ones. With `needs_leader`, end when the node has none."""
+        """Start sending the election's current leader, if there is one, and each new leader.
+
+        If `needs_leader` is true, end the stream when this node has lost contact with the Raft leader.
+        """
 
         async def send(revision: int, key: bytes, record: Record) -> None:
             if stream.is_full:
@@ -188,7 +203,7 @@ class Observation:
             stream.send(self._encoded(LeaderResponse(self._service.header(revision), key_value(key, record))))
 
         def ended(failure: Failure) -> None:
-            if self._task is not None:  # Otherwise, the client has left.
+            if self._task is not None:  # `_task` is None if the client has left and `remove` has cancelled the task.
                 error = None if failure.value is None else error_of(failure.value)
                 if error is None:
                     _log.failure("an election could not be observed", failure)
@@ -202,7 +217,9 @@ class Observation:
         return self
 
     def _check_leader(self, stream: Stream) -> None:
-        if self._hub.is_leaderless:  # All observers notice that within a second.
+        # All observers detect the loss of the Raft leader within the same second. End their streams through `endings`, a few at a
+        # time, so that the event loop is not blocked.
+        if self._hub.is_leaderless:
             self._timer = None
             self._service.queues.endings.start(self._end_without_leader(stream))
         else:
@@ -219,7 +236,7 @@ class Observation:
         stream.end(last(error))
 
     def is_full(self, _: object = None) -> None:
-        """Do nothing: the stream is asked before each message."""
+        """Ignore the notice that the stream's buffer is full. `send` in `begin` checks the stream before each message."""
 
     def has_room(self, _: object = None) -> None:
         room, self._room = self._room, None
@@ -228,7 +245,8 @@ class Observation:
 
     def remove(self, _: object = None) -> None:
         self._counted_in.discard(self)
-        self._last = lambda _: b""  # It may be a method of the stream, which would be a reference cycle.
+        # Drop the callback. It may be a bound method of the stream, which would form a reference cycle.
+        self._last = lambda _: b""
         timer, self._timer = self._timer, None
         if timer is not None:
             timer.cancel()

@@ -1,7 +1,8 @@
-"""The messages of etcd's v3 API (api/etcdserverpb/rpc.proto), and their JSON form as in etcd's gateway.
+"""The etcd v3 API messages (api/etcdserverpb/rpc.proto), and their JSON encoding as in etcd's gateway.
 
-JSON differs from the usual form in some ways that clients rely on: 64-bit integers are strings, bytes are base64, and members
-with empty values are left out. Requests may use snake_case or camelCase, and numbers as strings; unknown members are ignored.
+Clients rely on the peculiarities of that encoding: 64-bit integers are strings, bytes are base64, and fields with empty values
+are omitted. Requests may use snake_case or camelCase names, and may give numbers as strings. Unknown fields in requests are
+ignored.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ Int64: TypeAlias = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
 
 
 class ResponseHeader(Struct):
-    """Of the cluster, the node, the store's revision and the node's term."""
+    """The header of a response: the cluster id, the responding node's id, the store's revision and the node's Raft term."""
 
     cluster_id: int = 0
     member_id: int = 0
@@ -39,7 +40,7 @@ class ResponseHeader(Struct):
 
 
 class KeyValue(Struct, gc=False):
-    """A key with its record."""
+    """A key with its value and metadata."""
 
     key: bytes = b""
     create_revision: int = 0
@@ -71,7 +72,10 @@ class SortTarget(IntEnum):
 
 
 class RangeRequest(Struct, forbid_unknown_fields=True):
-    """Read one key, or the keys from `key` to before `range_end`. A `range_end` of one zero byte includes the last key."""
+    """Read the single key `key`, or the keys from `key` up to but excluding `range_end`.
+
+    A `range_end` of one zero byte means that the range has no upper bound.
+    """
 
     key: bytes = b""
     range_end: bytes = b""
@@ -89,7 +93,7 @@ class RangeRequest(Struct, forbid_unknown_fields=True):
 
 
 class RangeResponse(Struct):
-    """`count` is the number of keys in the range, `more` whether `limit` has left out some."""
+    """The keys that were read. `count` is the number of keys in the whole range; `more` is true if `limit` cut some off."""
 
     header: ResponseHeader
     kvs: list[KeyValue] = []
@@ -109,14 +113,14 @@ class PutRequest(Struct, forbid_unknown_fields=True):
 
 
 class PutResponse(Struct):
-    """The former record, if it was requested."""
+    """The response to a put. `prev_kv` is the key's previous state, if the request asked for it."""
 
     header: ResponseHeader
     prev_kv: KeyValue | None = None
 
 
 class DeleteRangeRequest(Struct, forbid_unknown_fields=True):
-    """Delete the keys of a range, as in RangeRequest."""
+    """Delete one key or a range of keys. `key` and `range_end` have the same meaning as in RangeRequest."""
 
     key: bytes = b""
     range_end: bytes = b""
@@ -132,7 +136,7 @@ class DeleteRangeResponse(Struct):
 
 
 class CompareResult(IntEnum):
-    """The relation between the key and the operand of a comparison."""
+    """The operator that compares a key's field with the operand."""
 
     EQUAL = 0
     GREATER = 1
@@ -141,7 +145,7 @@ class CompareResult(IntEnum):
 
 
 class CompareTarget(IntEnum):
-    """The part of a record that is compared."""
+    """The field of a key that is compared."""
 
     VERSION = 0
     CREATE = 1
@@ -151,7 +155,10 @@ class CompareTarget(IntEnum):
 
 
 class Compare(Struct, forbid_unknown_fields=True):
-    """A comparison of one key, or of all keys of a range. The operand is in the member named after the target."""
+    """A condition on one key, or on all keys in a range.
+
+    `target` selects the field to compare. The operand is in the matching attribute, such as `mod_revision` for MOD.
+    """
 
     result: CompareResult = CompareResult.EQUAL
     target: CompareTarget = CompareTarget.VERSION
@@ -165,7 +172,7 @@ class Compare(Struct, forbid_unknown_fields=True):
 
 
 class RequestOp(Struct, forbid_unknown_fields=True):
-    """One operation of a transaction: exactly one member is set."""
+    """One operation of a transaction. Exactly one field is set."""
 
     request_range: RangeRequest | None = None
     request_put: PutRequest | None = None
@@ -182,7 +189,7 @@ class TxnRequest(Struct, forbid_unknown_fields=True):
 
 
 class ResponseOp(Struct):
-    """The result of one operation: exactly one member is set."""
+    """The result of one operation of a transaction. Exactly one field is set."""
 
     response_range: RangeResponse | None = None
     response_put: PutResponse | None = None
@@ -206,11 +213,11 @@ class CompactionRequest(Struct, forbid_unknown_fields=True):
 
 
 class Empty(Struct):
-    """A response without members."""
+    """A message without fields."""
 
 
 class HeaderResponse(Struct):
-    """The response of calls that return nothing else."""
+    """The response of a call that returns only the header."""
 
     header: ResponseHeader
 
@@ -219,7 +226,7 @@ class HeaderResponse(Struct):
 
 
 class LeaseGrantRequest(Struct, forbid_unknown_fields=True):
-    """Grant a lease. The store chooses the id if it is 0."""
+    """Grant a lease. An `id` of 0 asks the store to choose the id."""
 
     ttl: Int64 = field(default=0, name="TTL")
     id: Int64 = field(default=0, name="ID")
@@ -233,7 +240,10 @@ class LeaseRequest(Struct, forbid_unknown_fields=True):
 
 
 class LeaseResponse(Struct):
-    """A lease. `ttl` is its remaining time in the response to `timetolive`, else its whole time."""
+    """The response to granting, renewing or describing a lease.
+
+    In the response to `timetolive`, `ttl` is the remaining time in seconds. In the other responses, it is the lease's full TTL.
+    """
 
     header: ResponseHeader
     id: int = field(default=0, name="ID")
@@ -243,7 +253,7 @@ class LeaseResponse(Struct):
 
 
 class LeaseStatus(Struct):
-    """A lease in a list."""
+    """One entry in the list of all leases."""
 
     id: int = field(default=0, name="ID")
 
@@ -259,14 +269,14 @@ class LeaseLeasesResponse(Struct):
 
 
 class LockRequest(Struct, forbid_unknown_fields=True):
-    """Wait for a lock, which ends with the lease."""
+    """Wait for the lock `name`. The lock is released when `lease` ends."""
 
     name: bytes = b""
     lease: Int64 = 0
 
 
 class LockResponse(Struct):
-    """The key exists as long as the lock is held."""
+    """The response when a lock is acquired. `key` is the lock key, which exists as long as the lock is held."""
 
     header: ResponseHeader
     key: bytes = b""
@@ -279,7 +289,7 @@ class UnlockRequest(Struct, forbid_unknown_fields=True):
 
 
 class CampaignRequest(Struct, forbid_unknown_fields=True):
-    """Wait until the client leads an election with this value."""
+    """Wait until the client is the leader of the election `name`. `value` is stored in the client's key."""
 
     name: bytes = b""
     lease: Int64 = 0
@@ -287,7 +297,7 @@ class CampaignRequest(Struct, forbid_unknown_fields=True):
 
 
 class LeaderKey(Struct, forbid_unknown_fields=True):
-    """The leadership in an election. `rev` is the create revision of the key."""
+    """Identifies the leader of an election. `rev` is the create revision of the leader's key."""
 
     name: bytes = b""
     key: bytes = b""
@@ -296,21 +306,21 @@ class LeaderKey(Struct, forbid_unknown_fields=True):
 
 
 class CampaignResponse(Struct):
-    """The client leads."""
+    """The response when the client has won an election. `leader` identifies it in Proclaim and Resign requests."""
 
     header: ResponseHeader
     leader: LeaderKey | None = None
 
 
 class ProclaimRequest(Struct, forbid_unknown_fields=True):
-    """Change the value of the leader."""
+    """Change the value of an election leader's key."""
 
     leader: LeaderKey | None = None
     value: bytes = b""
 
 
 class ResignRequest(Struct, forbid_unknown_fields=True):
-    """Give up the leadership."""
+    """Give up the leadership of an election."""
 
     leader: LeaderKey | None = None
 
@@ -322,7 +332,7 @@ class LeaderRequest(Struct, forbid_unknown_fields=True):
 
 
 class LeaderResponse(Struct):
-    """The key of the leader."""
+    """The key and value of an election's leader."""
 
     header: ResponseHeader
     kv: KeyValue | None = None
@@ -341,7 +351,7 @@ class ServingStatus(IntEnum):
 
 
 class HealthCheckRequest(Struct, forbid_unknown_fields=True):
-    """Ask for the status of a service, or with an empty name, of the server."""
+    """Ask for the health status of a service. An empty `service` means the server as a whole."""
 
     service: str = ""
 
@@ -356,7 +366,7 @@ class HealthCheckResponse(Struct):
 
 
 class Member(Struct):
-    """A member. Clients connect to `client_urls`."""
+    """A cluster member. Clients connect to `client_urls`."""
 
     id: int = field(default=0, name="ID")
     name: str = ""
@@ -366,7 +376,7 @@ class Member(Struct):
 
 
 class MemberListResponse(Struct):
-    """The members that this node knows."""
+    """The cluster members according to this node's configuration."""
 
     header: ResponseHeader
     members: list[Member] = []
@@ -415,7 +425,7 @@ class AlarmType(IntEnum):
 
 
 class AlarmRequest(Struct, forbid_unknown_fields=True):
-    """List alarms. Other actions have no effect, because alarms end by themselves."""
+    """List the alarms. Actions other than GET have no effect, because hraft clears an alarm by itself when its cause is gone."""
 
     action: AlarmAction = AlarmAction.GET
 
@@ -465,7 +475,7 @@ class AuthenticateRequest(Struct, forbid_unknown_fields=True):
 
 
 class AuthenticateResponse(Struct):
-    """The token is the value of the Authorization header for further requests."""
+    """The response to a login. The client sends `token` as the Authorization header of its further requests."""
 
     header: ResponseHeader
     token: str = ""
@@ -539,7 +549,7 @@ class RoleResponse(Struct):
 
 
 class FilterType(IntEnum):
-    """Events that a watch leaves out."""
+    """The kinds of events that a watch can exclude."""
 
     NOPUT = 0
     NODELETE = 1
@@ -553,7 +563,10 @@ class EventType(IntEnum):
 
 
 class WatchCreateRequest(Struct, forbid_unknown_fields=True):
-    """Watch the keys of a range, as in RangeRequest, beginning with `start_revision` (0: from now on)."""
+    """Watch one key or a range of keys, given as in RangeRequest.
+
+    The watch starts at `start_revision`. If that is 0, the watch reports only future changes.
+    """
 
     key: bytes = b""
     range_end: bytes = b""
@@ -572,11 +585,11 @@ class WatchCancelRequest(Struct, forbid_unknown_fields=True):
 
 
 class WatchProgressRequest(Struct, forbid_unknown_fields=True):
-    """Ask for the revision up to which all events were sent."""
+    """Ask for the revision up to which the stream's watches have been sent all their events."""
 
 
 class WatchRequest(Struct, forbid_unknown_fields=True):
-    """A request in a stream: at most one member is set."""
+    """A request in a watch stream. At most one field is set."""
 
     create_request: WatchCreateRequest | None = None
     cancel_request: WatchCancelRequest | None = None
@@ -592,7 +605,7 @@ class Event(Struct):
 
 
 class WatchResponse(Struct):
-    """The events of one or more revisions, or the beginning or the end of a watch."""
+    """A message in a watch stream: the events of one or more revisions, or a notice that a watch was created or cancelled."""
 
     header: ResponseHeader
     watch_id: int = 0
@@ -612,22 +625,23 @@ _encode: Final = msgspec.json.Encoder().encode
 _LINE_ENDS: Final = {ord("\r"): None, ord("\n"): None}
 _INT64: Final = range(-(2**63), 2**63)
 _json: Final = json.JSONDecoder(object_pairs_hook=object_of)
-#: Objects in a request. The largest transaction has fewer.
+#: The maximum number of JSON objects in a request. Even the largest valid transaction has fewer.
 _OBJECTS_COUNT = 1_000
-#: An object has at most three lists.
+#: The maximum number of JSON arrays in a request. No message has more than three list fields.
 _LISTS_COUNT = 3 * _OBJECTS_COUNT
 
 
 def from_json(kind: type[T], data: bytes) -> T:
-    """Decode a request. Raises ValueError. What follows after the JSON object is ignored."""
-    # Before decoding them, which would take seconds.
+    """Decode a JSON request as a message of type `kind`, ignoring any data after the object. Raise ValueError if invalid."""
+    # Reject a request with too many objects or arrays before decoding it, because decoding it could take seconds.
     if data.count(b"{") > _OBJECTS_COUNT or data.count(b"[") > _LISTS_COUNT:
         raise ValueError("too many comparisons and operations")
     with suppress(msgspec.MsgspecError):
         usual: T = _decoder(cast(Any, kind)).decode(data)
         check_names(data)
         return usual
-    # msgspec rejects some forms that etcd accepts, such as other spellings of names, and numbers as strings.
+    # Fall back to a slower, more lenient decoder. msgspec rejects some forms that etcd accepts, such as alternative spellings of
+    # field names, and numbers given as strings.
     text = data.decode("utf-8-sig").strip()
     document = _json.raw_decode(text)[0] if text else {}
     message: T = _reader(cast(Any, kind))(document)
@@ -649,7 +663,8 @@ def _reader(kind: Any) -> Callable[[Any], Any]:
     if origin in (Union, UnionType):
         return _reader(arguments[0])
     if kind is bytes:
-        # Encoders of several languages add line ends (RFC 2045). Like Go, accept these and nothing else.
+        # The base64 encoders of several languages insert line breaks (RFC 2045). Like Go's decoder, accept line breaks, but no
+        # other characters outside the base64 alphabet.
         return lambda value: b64decode(_checked(value, str).translate(_LINE_ENDS), validate=True)
     if issubclass(kind, Struct):
         return _message_reader(kind)
@@ -664,7 +679,8 @@ def _message_reader(kind: type[Struct]) -> Callable[[Any], Any]:
     for each in msgspec.structs.fields(kind):
         name = each.encode_name
         first, *others = name.split("_")
-        # The type is resolved with the first value, since messages contain each other.
+        # Store the field's type, and let `read` look up its reader when a value arrives. Building the reader here would recurse
+        # forever, because message types contain each other.
         fields[name] = fields["".join([first, *(word.title() for word in others)])] = each.name, hints[each.name]
 
     def read(document: Any) -> Any:
@@ -697,13 +713,16 @@ def _integer(value: Any) -> int:
 
 
 class ResponseTooLarge(Exception):
-    """A response exceeds the limit of `to_json`."""
+    """An encoded response exceeds the `limit_bytes` that was passed to the encoder."""
 
 
 def to_json(message: Struct, limit_bytes: int = sys.maxsize) -> Steps[bytes]:
-    """Encode a response, which cannot be used afterwards. Raises ResponseTooLarge.
+    """Encode a response as JSON. Raise ResponseTooLarge if it grows beyond `limit_bytes`.
 
-    Lists are encoded in steps of at most STEP_RECORDS_COUNT items, or of about STEP_BYTES of values.
+    The items of the message's lists are freed during encoding, so the message cannot be used afterwards.
+
+    To avoid blocking the event loop, this generator yields after at most STEP_RECORDS_COUNT list items, or after about STEP_BYTES
+    of values.
     """
     if not _has_long_list(message):
         return _encode(document_of(message))
@@ -712,7 +731,7 @@ def to_json(message: Struct, limit_bytes: int = sys.maxsize) -> Steps[bytes]:
         if len(body) > limit_bytes:
             raise ResponseTooLarge
         yield
-    return cast(bytes, body)  # To copy 200,000 keys would take 50 ms.
+    return cast(bytes, body)  # Return the bytearray itself. Copying it to bytes would take 50 ms for 200,000 keys.
 
 
 def _has_long_list(message: Struct) -> bool:
@@ -729,7 +748,7 @@ def _has_long_list(message: Struct) -> bool:
 
 
 def _append(body: bytearray, message: Struct) -> Steps[None]:
-    """Append a message to a body. Members with lists come last."""
+    """Append the JSON of `message` to `body`. Fields that are or contain lists are written last, and incrementally."""
     containers = _containers(type(message))
     document, last = {}, []
     for attribute, name, write in _members(type(message)):
@@ -751,7 +770,10 @@ def _append(body: bytearray, message: Struct) -> Steps[None]:
 
 
 def _append_list(body: bytearray, values: list[Any], write: Callable[[Any], Any]) -> Steps[None]:
-    """Append a list to a body. Free each record after use: to free 200,000 of them at the end would take 40 ms."""
+    """Append `values` to `body` as a JSON array, a batch at a time.
+
+    Each item is replaced by None once it is encoded, because freeing 200,000 items together at the end would take 40 ms.
+    """
     body += b"["
     begin = size_bytes = 0
     for end, value in enumerate(values, 1):
@@ -775,20 +797,20 @@ def _append_list(body: bytearray, values: list[Any], write: Callable[[Any], Any]
 
 @cache
 def _containers(kind: type[Struct]) -> frozenset[str]:
-    """Return the attributes of a message that are lists, or messages with lists."""
+    """Return the names of the fields of a message type that hold a list, or a nested message that contains lists."""
     with_lists = {RangeResponse, DeleteRangeResponse, TxnResponse}
     hints = get_type_hints(kind)
     return frozenset(name for name in hints if get_origin(hints[name]) is list or with_lists & {*get_args(hints[name])})
 
 
 def document_of(message: Struct) -> dict[str, Any]:
-    """Return a response as a JSON object, without its empty members. Bytes become base64 when it is encoded."""
+    """Convert a message to a dict for the JSON encoder, omitting empty fields. The encoder later turns bytes into base64."""
     return {name: write(value) for attribute, name, write in _members(type(message)) if (value := getattr(message, attribute))}
 
 
 @cache
 def _members(kind: type[Struct]) -> tuple[tuple[str, str, Callable[[Any], Any]], ...]:
-    """Return the attribute, the name in JSON and the function that converts the value, for each member of a message."""
+    """Return (attribute name, JSON name, function that converts the value to JSON) for each field of a message type."""
     hints = get_type_hints(kind)
     return tuple((each.name, each.encode_name, _writer(hints[each.name])) for each in msgspec.structs.fields(kind))
 

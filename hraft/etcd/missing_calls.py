@@ -1,4 +1,4 @@
-"""Calls of etcd that hraft does not have, and what to use instead."""
+"""The etcd calls that hraft does not support, and what to use instead."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from hraft.etcd.errors import UNIMPLEMENTED, EtcdError
 
 _ROLES: Final = "the roles are read, write and admin; limit users to keys with `hraft users`"
 _REFLECTION: Final = "give the client the .proto files of etcd"
-#: The name in gRPC, the path in the JSON gateway if there is one, and the advice.
+#: For each unsupported call: its gRPC name, its path in the JSON gateway (or None), and the advice for the error message.
 MISSING_CALLS: Final = (
     ("Cluster/MemberAdd", "cluster/member/add", "start the new node with --join"),
     ("Cluster/MemberUpdate", "cluster/member/update", "restart the member with its new --raddr-adv"),
@@ -27,7 +27,7 @@ MISSING_CALLS: Final = (
 
 
 def check_is_not_missing(call: str) -> None:
-    """Raise EtcdError for the name or the path of a missing call."""
+    """Raise EtcdError if `call` is the gRPC name or the JSON gateway path of an unsupported call."""
     for name, path, instead in MISSING_CALLS:
         if call in (name, path):
             raise EtcdError(UNIMPLEMENTED, f"hraft does not support {name}: {instead}")

@@ -1,7 +1,9 @@
-"""The protobuf form of the messages of etcd's v3 API.
+"""Encodes and decodes the etcd v3 API messages as protobuf.
 
-A field's number is its position in the class in `hraft.etcd.messages`, with the exceptions in `_NUMBERS`. As in JSON, fields with
-empty values are left out, except for messages: an empty one can mean something, such as an operation with default values.
+A field's protobuf number is its position in its class in `hraft.etcd.messages`, counted from 1. `_NUMBERS` lists the exceptions.
+
+As in the JSON encoding, fields with empty values are omitted. An empty nested message is not omitted, because its presence can be
+meaningful: it can be an operation whose fields all have their default values.
 """
 
 from __future__ import annotations
@@ -30,19 +32,19 @@ from hraft.long_work import Steps, in_turn
 from hraft.web.bodies import STEP_BYTES, STEP_RECORDS_COUNT
 
 _NUMBERS: Final = {("Compare", "range_end"): 64, ("WatchResponse", "events"): 11}
-#: Fields of a request, with those of the messages in it. The largest transaction has fewer.
+#: The maximum number of fields in a request, including nested messages. Even the largest valid transaction has fewer.
 _FIELDS_COUNT = 10_000
-#: How deep messages are nested, as in Google's libraries.
+#: The maximum nesting depth of messages. Google's protobuf libraries have the same limit.
 _DEPTH = 100
-#: Types of fields on the wire: a number, eight bytes, a length and bytes, four bytes.
+#: The protobuf wire types: varint, fixed 8 bytes, length-delimited bytes, and fixed 4 bytes.
 _VARINT, _INT64, _BYTES, _INT32 = 0, 1, 2, 5
 
 T = TypeVar("T", bound=Struct)
 
 
-@lru_cache(1024)  # Ids, terms, revisions and sizes recur.
+@lru_cache(1024)  # Cached, because the same ids, terms, revisions and sizes are encoded again and again.
 def varint(number: int) -> bytes:
-    """Encode a number of up to 64 bits, with 7 bits in each byte. Negative numbers have ten bytes."""
+    """Encode an integer of up to 64 bits as a protobuf varint, with 7 bits in each byte. A negative integer takes ten bytes."""
     if 0 <= number < 128:
         return bytes((number,))
     number &= 0xFFFF_FFFF_FFFF_FFFF
@@ -55,7 +57,7 @@ def varint(number: int) -> bytes:
 
 
 def _fields(kind: type[Struct]) -> Iterator[tuple[str, int, Any, bool]]:
-    """Return the name, the number, the type and whether it is a list, for each field of a message."""
+    """Yield (name, protobuf number, type, is_list) for each field of a message type. For a list, the type is the item type."""
     hints = get_type_hints(kind)
     for position, each in enumerate(msgspec.structs.fields(kind), 1):
         hint, is_list = hints[each.name], False
@@ -104,12 +106,12 @@ def _writers(kind: type[Struct]) -> tuple[tuple[str, bytes, Callable[[Any], byte
 
 
 def field(number: int, data: bytes) -> bytes:
-    """Encode a field with a message or bytes."""
+    """Encode a length-delimited field with this field number. `data` is an encoded message or raw bytes."""
     return varint(number << 3 | _BYTES) + _sized(data)
 
 
 def framed(message: bytes) -> bytes:
-    """Return a message as it is sent with gRPC: behind a zero, because it is not compressed, and its length."""
+    """Add the gRPC prefix to an encoded message: a zero byte, which means "not compressed", and the length in four bytes."""
     return b"\0" + len(message).to_bytes(4, "big") + message
 
 
@@ -123,11 +125,11 @@ def _header(*numbers: int) -> bytes:
 
 
 def key_value(kv: KeyValue) -> bytes:
-    """Encode a key, which is much faster than with `encode`."""
+    """Encode a `KeyValue`. This specialized function is much faster than the generic `encode`."""
     data = b"\x0a%b%b" % (varint(len(kv.key)), kv.key)
     if kv.create_revision:
         data += b"\x10%b\x18%b\x20%b" % (varint(kv.create_revision), varint(kv.mod_revision), varint(kv.version))
-    elif kv.mod_revision:  # Of a deletion.
+    elif kv.mod_revision:  # The key in a delete event has a `mod_revision`, but no `create_revision` or `version`.
         data += b"\x18" + varint(kv.mod_revision)
     if kv.value:
         data += b"\x2a%b%b" % (varint(len(kv.value)), kv.value)
@@ -135,7 +137,11 @@ def key_value(kv: KeyValue) -> bytes:
 
 
 def framed_in_steps(message: Struct, limit_bytes: int) -> Steps[bytes]:
-    """Like `framed(encode(message))`, for a response of any size. It cannot be used afterwards. Raises ResponseTooLarge."""
+    """Return the equivalent of `framed(encode(message))`, but yield regularly, so that a large response blocks nothing.
+
+    Encoding empties the message's lists, so the message cannot be used afterwards. Raise ResponseTooLarge if the result exceeds
+    `limit_bytes`.
+    """
     encoded = _Parts(limit_bytes)
     yield from encoded.add_message(message)
     parts, head = encoded.parts, b"\0" + encoded.size_bytes.to_bytes(4, "big")
@@ -144,7 +150,8 @@ def framed_in_steps(message: Struct, limit_bytes: int) -> Steps[bytes]:
     body = bytearray(head)
     parts.reverse()
     while parts:
-        # To free all parts at the end, or to copy the whole body, would take too long.
+        # Move about STEP_BYTES into the body between yields, and free each part as it is moved. Copying the whole body at once,
+        # or freeing all parts at the end, would block the event loop for too long.
         step_end = len(body) + STEP_BYTES
         while parts and len(body) < step_end:
             body += parts.pop()
@@ -153,17 +160,21 @@ def framed_in_steps(message: Struct, limit_bytes: int) -> Steps[bytes]:
 
 
 class _Parts:
-    """An encoded response in parts, because the size of a nested message comes before it. The order of fields does not matter."""
+    """Builds an encoded response as a list of byte strings.
+
+    In protobuf, the size of a nested message precedes its content. A list allows the size to be filled in after the content is
+    encoded. Fields are not always added in the order of their numbers, which protobuf permits.
+    """
 
     def __init__(self, limit_bytes: int) -> None:
         self.parts: list[bytes] = []
         self.size_bytes = 0
         self._limit_bytes = limit_bytes
-        #: What was added since the last pause.
+        #: The number of items and the number of bytes that were added since `_pause` last yielded to the event loop.
         self._step_count = self._step_bytes = 0
 
     def add_message(self, message: Struct) -> Steps[None]:
-        """Add the fields of a message, and empty its lists."""
+        """Encode and add the fields of `message`. Its lists of keys are emptied in the process."""
         if isinstance(message, TxnResponse):
             self._add(encode(TxnResponse(message.header, message.succeeded)))
             for each in message.responses:
@@ -188,7 +199,7 @@ class _Parts:
             self._add(encode(message))
 
     def _add_with_list(self, message: Any, name: str) -> Steps[None]:
-        """Add a message with a list of short items."""
+        """Add a message whose field `name` is a list of small items. Yield after every STEP_RECORDS_COUNT items."""
         items = getattr(message, name)
         self._add(encode(msgspec.structs.replace(message, **{name: items[:STEP_RECORDS_COUNT]})))
         for start in range(STEP_RECORDS_COUNT, len(items), STEP_RECORDS_COUNT):
@@ -211,7 +222,8 @@ class _Parts:
         while kvs:
             if len(kvs[-1].value) >= STEP_BYTES:
                 yield from in_turn()
-            data = key_value(kvs.pop())  # To free all of them at the end would take too long.
+            # Pop each key so that it is freed now. Freeing all keys at the end would block the event loop for too long.
+            data = key_value(kvs.pop())
             step.append(b"%b%b%b" % (tag, varint(len(data)), data))
             size_bytes += len(data)
             if not kvs or len(step) >= STEP_RECORDS_COUNT or size_bytes >= STEP_BYTES:
@@ -240,7 +252,10 @@ class _Parts:
 
 
 def decode(kind: type[T], data: bytes) -> T:
-    """Decode a request. Raises ValueError if it is invalid. Unknown fields are skipped, and unknown values of an enum are 0."""
+    """Decode a request as a message of type `kind`. Raise ValueError if the data is invalid.
+
+    Unknown fields are skipped. An unknown enum value is decoded as the enum member with the value 0.
+    """
     try:
         message: T = _decode(kind, data, [_FIELDS_COUNT], _DEPTH)
     except IndexError:
@@ -278,7 +293,7 @@ def _decode(kind: Any, data: bytes, fields_left: list[int], depth: int) -> Any:
             continue
         name, hint, is_list = reader
         if issubclass(hint, int):
-            if is_list and form == _BYTES:  # Numbers in a list can be packed into one field.
+            if is_list and form == _BYTES:  # A packed repeated field: several integers in one length-delimited value.
                 found.setdefault(name, []).extend(_packed(hint, value, fields_left))
                 continue
             if form != _VARINT:
@@ -321,7 +336,7 @@ def _packed(hint: Any, data: bytes, fields_left: list[int]) -> Iterator[Any]:
 
 
 def _number(data: bytes, position: int) -> tuple[int, int]:
-    """Decode a number. Return it and the position after it."""
+    """Decode the varint at `position`. Return its value and the position after it."""
     number = data[position]
     if number < 128:
         return number, position + 1

@@ -1,4 +1,8 @@
-"""Finds keys in the queues of locks and elections by their age. All calls for a long queue share one sorted copy of it."""
+"""Finds keys in the queue of a lock or an election by their create revision.
+
+The store sorts keys by name, but a queue is ordered by age. A short queue is simply read in full. For a long queue, all calls
+share one cached copy that is sorted by create revision.
+"""
 
 from __future__ import annotations
 
@@ -15,44 +19,57 @@ from hraft.kv.records import Record
 from hraft.kv.store import KeyValueStore
 from hraft.long_work import Steps
 
-#: A queue with at most so many keys is read by each call.
+#: A queue with at most this many keys is not cached. Each search reads all its keys.
 SHORT_QUEUE_KEYS_COUNT = 32
-#: Keys or events that are read in one step.
+#: The number of keys or history events to read before yielding, so that the event loop is not blocked.
 STEP_KEYS_COUNT = 256
-#: The orders that are kept, and their keys together. Each waiter has a lease, so a longer range is no queue.
+#: The maximum number of queues for which a sorted copy (`_Order`) is cached.
 ORDERS_COUNT = 256
+#: The maximum number of keys in all cached copies together. Each waiter has a lease, and the number of leases is limited, so a
+#: key range with more keys than this cannot be a real queue.
 ORDERED_KEYS_COUNT = 2 * limits.LEASES_COUNT
 
 Queued: TypeAlias = tuple[bytes, Record]
 
 
 def queue_of(name: bytes) -> tuple[bytes, bytes]:
-    """Return the range of the keys of a lock or an election."""
+    """Return the (start, end) key range that holds the queue of the lock or election `name`."""
     return name + b"/", prefix_end(name + b"/")
 
 
 def present_record(store: KeyValueStore, key: bytes, create_revision: int) -> Record | None:
-    """Return the record of a key, unless the key was deleted since this creation."""
+    """Return the record of `key`, or None if the key is missing or was deleted and created again since `create_revision`."""
     record = store.get(key)
     return record if record is not None and record.create_revision == create_revision else None
 
 
 class _Order:
-    """The create revisions and keys of a queue at `revision`. Only keys that were deleted since then can be missing."""
+    """A sorted copy of one queue, as it was at the store revision `revision`.
+
+    `entries` holds a (create revision, key) pair for every key that was in the queue at that revision. The only pairs that may be
+    missing are those of keys that have been deleted since.
+    """
 
     def __init__(self, name: bytes) -> None:
         self._start, self._end = queue_of(name)
         self.revision = -1
         self.entries = SortedList()
-        #: While the queue is read again: the keys that are left, those that were read, and their revision.
+        #: While the copy is being rebuilt from the store: the keys that remain to be read. None at other times.
         self._unread: Iterator[Queued] | None = None
+        #: The entries that the rebuild has read so far.
         self._read = SortedList()
+        #: The store revision that the rebuild is reading.
         self._read_revision = 0
 
     def advance(self, store: KeyValueStore, keys_count: int) -> None:
-        """Do one step towards the present revision. Any call may do the next one, so a cancelled call wastes nothing."""
+        """Do a bounded amount of work to bring this copy closer to the store's current revision.
+
+        `keys_count` is the current length of the queue. The progress is stored in this object, so any call can continue the work,
+        and nothing is wasted if a call is cancelled.
+        """
         if self._unread is None:
-            # With more changes than keys, it is cheaper to read the keys.
+            # Replay the history if it reaches back far enough and is short. If there are more revisions to replay than keys in
+            # the queue, it is cheaper to reread the keys.
             if self.revision >= max(store.kept_revision, store.revision - keys_count):
                 self._follow_history(store)
                 return
@@ -81,23 +98,33 @@ class _Order:
         self.revision = store.revision
 
     def entry(self, before: int | None) -> tuple[int, bytes] | None:
-        """Return the last entry before a revision, or without a revision the first entry."""
+        """Return the newest entry created before the revision `before`, or the oldest entry if `before` is None.
+
+        Return None if there is no such entry.
+        """
         place = 0 if before is None else self.entries.bisect_left((before,)) - 1
         return self.entries[place] if 0 <= place < len(self.entries) else None
 
 
 class QueueOrders:
-    """Searches the queues of one node. `store` returns its present store, which a snapshot of a later revision can replace."""
+    """Searches the lock and election queues on one node, and caches sorted copies of the long ones.
+
+    `store` is a function that returns the node's current store, because installing a snapshot replaces the store with one at a
+    later revision.
+    """
 
     def __init__(self, store: Callable[[], KeyValueStore]) -> None:
         self._store = store
-        #: By name, least recently used first.
+        #: The sorted copy of each cached queue, by queue name. The least recently used comes first.
         self._orders: OrderedDict[bytes, _Order] = OrderedDict()
 
     def find(self, name: bytes, before: int | None) -> Steps[Queued | None]:
-        """Return the youngest key that was created before a revision, or without a revision the oldest key.
+        """Return the newest key in the queue `name` that was created before the revision `before`, with its record.
 
-        The result is true at the last step. `before` must not be above the revision of the store.
+        If `before` is None, return the oldest key. Return None if there is no such key. `before` must not be greater than the
+        store's revision.
+
+        The store can change whenever this generator yields. The result is correct for the store at the moment of the return.
         """
         start, end = queue_of(name)
         while True:
@@ -110,7 +137,9 @@ class QueueOrders:
                 found = yield from self._search(self._order_of(name, keys_count), keys_count, before)
             else:
                 found = yield from _scan(self._store().range_as_of_now(start, end, keys_count), before)
-            # Meanwhile, keys can have gone, and only younger ones can have come.
+            # The store may have changed during the search: keys may have been deleted, and any added keys are newer than all
+            # others. If the search found no key older than the revision `before`, that result is therefore still valid. A key
+            # that it did find must be checked again.
             if found is None and before is not None:
                 return None
             if found is not None and (record := present_record(self._store(), found[0], found[1].create_revision)) is not None:
@@ -128,7 +157,8 @@ class QueueOrders:
         return orders[name]
 
     def _search(self, order: _Order, keys_count: int, before: int | None) -> Steps[Queued | None]:
-        # An order of an earlier revision could lack an older key, and then a lock would have two holders.
+        # Bring the sorted copy up to date first. An outdated copy could lack a key that is ahead of the caller's key, and the
+        # lock would then have two holders.
         needed_revision = self._store().revision if before is None else before
         while order.revision < needed_revision:
             order.advance(self._store(), keys_count)

@@ -1,4 +1,4 @@
-"""Reads of etcd's API: finds the keys of a range, and filters, sorts and limits them."""
+"""Range reads in the etcd API: finds the keys in a range, and then filters, sorts and limits them."""
 
 from __future__ import annotations
 
@@ -33,20 +33,25 @@ from hraft.kv.store import KeyValueStore
 from hraft.long_work import Steps
 from hraft.web.bodies import STEP_RECORDS_COUNT
 
-#: Keys that are sorted in one step.
+#: The number of keys to sort before yielding, so that the event loop is not blocked.
 _SORTED_KEYS_COUNT = 1_000
 
-#: The keys of a range that are needed, and their number in the whole range, or None if all of them are needed.
+#: The result of looking up a range: an iterator over the (key, record) pairs that the response needs, and the number of keys in
+#: the whole range. The number may be None if the iterator yields every key in the range.
 Found: TypeAlias = tuple[Iterator[tuple[bytes, Record]], int | None]
 
 
 def bounds(key: bytes, range_end: bytes) -> tuple[bytes, bytes | None]:
-    """Return a range as in `hraft.kv.commands`."""
+    """Convert an etcd key and range end into a (start, end) range as in `hraft.kv.commands`. An end of None means one key."""
     return key, TO_THE_LAST if range_end == b"\0" else range_end or None
 
 
 def found_in(store: KeyValueStore, request: RangeRequest) -> Steps[Found]:
-    """Return the keys of the first step, or of an earlier revision. The iterator stays valid while the store changes."""
+    """Look up the keys of a range at the revision that the request names.
+
+    If the request names no revision, use the state of the store when this generator first runs. The returned iterator stays valid
+    while the store changes.
+    """
     if request.revision <= 0:
         return found_now(store, request)
     revision = request.revision - 1
@@ -59,7 +64,7 @@ def found_in(store: KeyValueStore, request: RangeRequest) -> Steps[Found]:
 
 
 def found_now(store: KeyValueStore, request: RangeRequest) -> Found:
-    """Like `found_in`, for a request without a revision."""
+    """Look up the keys of a range in the current state of the store. Unlike `found_in`, this ignores `request.revision`."""
     start, end = bounds(request.key, request.range_end)
     if end is None:
         record = store.get(start)
@@ -80,14 +85,20 @@ _SORT_KEYS: Final = {
 
 
 def is_in_order(request: RangeRequest) -> bool:
-    """Return whether the response has the first keys of the range, unfiltered. Without an order, etcd limits before it sorts."""
+    """Return whether the response needs only the first keys of the range, in key order and without filtering.
+
+    This includes a request with a sort target but no sort order, because etcd then applies the limit before it sorts.
+    """
     filters = request.min_mod_revision, request.max_mod_revision, request.min_create_revision, request.max_create_revision
     is_ascending = request.sort_target is SortTarget.KEY and request.sort_order is SortOrder.ASCEND
     return not any(filters) and (is_ascending or request.sort_order is SortOrder.NONE)
 
 
 def first_count(request: RangeRequest) -> int | None:
-    """Return how many of the first keys a response needs, or None for all. etcd sorts one more than the limit."""
+    """Return how many keys must be read from the start of the range, or None if all keys are needed.
+
+    If the keys will be sorted by something other than their name, one key more than the limit is read, as etcd does.
+    """
     if request.limit <= 0 or not is_in_order(request):
         return None
     return request.limit if request.sort_target is SortTarget.KEY else min(request.limit + 1, sys.maxsize)
@@ -96,9 +107,9 @@ def first_count(request: RangeRequest) -> int | None:
 def shaped(
     request: RangeRequest, pairs: Iterable[tuple[bytes, Record]], count: int | None, header: ResponseHeader
 ) -> Steps[RangeResponse]:
-    """Filter, sort and limit the keys of a range.
+    """Filter, sort and limit the keys in `pairs` as the request asks, and return the response.
 
-    `count` is the number of keys in the range; None if `pairs` has all of them.
+    `count` is the number of keys in the whole range. It may be None if `pairs` contains all of them.
     """
     is_plain = is_in_order(request)
     needed_count = 0 if request.count_only else first_count(request) or sys.maxsize
@@ -129,9 +140,9 @@ def shaped(
 
 
 def _sorted(kvs: list[KeyValue], key: Any, is_descending: bool, limit: int) -> Steps[list[KeyValue]]:
-    """Return the first `limit` keys in this order, or all if it is 0.
+    """Sort `kvs` by the function `key`, and return the first `limit` items, or all items if `limit` is 0.
 
-    This empties `kvs` in steps, because freeing a million keys at once would take 100 ms.
+    `kvs` is emptied a batch at a time, because freeing a million keys at once would block the event loop for 100 ms.
     """
     parts, merged = [], []
     while kvs:
@@ -150,7 +161,7 @@ def _sorted(kvs: list[KeyValue], key: Any, is_descending: bool, limit: int) -> S
 
 
 def key_value(key: bytes, record: Record) -> KeyValue:
-    """Return a key with its record."""
+    """Convert a key and its store record into an etcd `KeyValue`. etcd revisions are one higher than the store's."""
     return KeyValue(key, record.create_revision + 1, record.mod_revision + 1, record.version, record.value, record.lease)
 
 

@@ -1,4 +1,4 @@
-"""Transactions that only read. They are answered like a range: without an entry in the log, and with its limits."""
+"""Read-only etcd transactions. Like range reads, they write no log entry, and they have the limits of a range read."""
 
 from __future__ import annotations
 
@@ -28,12 +28,12 @@ from hraft.web.bodies import STEP_RECORDS_COUNT
 
 _RELATIONS: Final = {CompareResult.EQUAL: eq, CompareResult.GREATER: gt, CompareResult.LESS: lt, CompareResult.NOT_EQUAL: ne}
 _TARGETS: Final = ("version", "create_revision", "mod_revision", "value", "lease")
-#: The least that a key needs in a response, besides its name and its value.
+#: The minimum overhead of one key in a response, in addition to the bytes of its name and value.
 _KEY_BYTES: Final = 10
 
 
 def simple_operations(request: TxnRequest) -> Iterator[RequestOp]:
-    """Yield the operations of both branches, with those of nested transactions in their place."""
+    """Yield the operations of both branches of a transaction, replacing each nested transaction by its own operations."""
     for operation in (*request.success, *request.failure):
         if operation.request_txn is None or operation.request_put or operation.request_delete_range:
             yield operation
@@ -42,12 +42,16 @@ def simple_operations(request: TxnRequest) -> Iterator[RequestOp]:
 
 
 class ReadTransaction:
-    """Takes all keys of the present that a transaction may need at once, so that its steps see one state."""
+    """Executes a read-only transaction against one consistent state of the store.
+
+    `response` is a generator, and the store can change whenever it yields. The constructor therefore captures, all at once, the
+    current state of every key that the transaction may compare or read.
+    """
 
     def __init__(self, store: KeyValueStore, request: TxnRequest) -> None:
         self._store = store
         self._revision = store.revision + 1
-        #: By the id() of the Compare or RangeRequest.
+        #: The captured keys for each Compare and RangeRequest, by the id() of that object.
         self._found: dict[int, Found] = {}
         self._size_bytes = 0
         self._take(request)
@@ -62,7 +66,7 @@ class ReadTransaction:
                 self._found[id(operation.request_range)] = found_now(self._store, operation.request_range)
 
     def response(self, request: TxnRequest, header: ResponseHeader) -> Steps[TxnResponse]:
-        """Compare, and read for the branch that applies. Raises EtcdError."""
+        """Evaluate the comparisons, run the reads of the selected branch, and return the response. May raise EtcdError."""
         response = TxnResponse(header, True, [])
         for compare in request.compare:
             response.succeeded = response.succeeded and (yield from self._is_true(compare))

@@ -1,7 +1,7 @@
-"""What the calls of etcd's v3 API do. Independent of JSON and HTTP, so that other protocols can call them, too.
+"""The implementation of the etcd v3 API calls. It is independent of JSON and HTTP, so that other protocols can use it too.
 
-Revisions start at 1 in etcd and at 0 in hraft's store, so each revision that clients see is one higher than the store's. 0 means
-"no such key", "now" or "the latest" in both directions.
+Revisions start at 1 in etcd, but at 0 in hraft's store. Each revision that an etcd client sees is therefore one higher than the
+store's revision. The special value 0, which means "no such key", "now" or "the latest", is not converted in either direction.
 """
 
 from __future__ import annotations
@@ -111,12 +111,13 @@ from hraft.web.plans import LINEARIZABLE, LOCAL, Call, Plan, Read, check_caught_
 from hraft.web.routing import Endpoint
 from hraft.web.store.leases import LeaseClock
 
-#: The version that clients see. They choose the path and the form of requests by it.
+#: The etcd version that is reported to clients. Clients use it to choose the URL paths and the format of their requests.
 ETCD_VERSION: Final = "3.5.0"
 _LEASE_TTL_SECONDS = 9_000_000_000
 _SHORTEST_LEASE_SECONDS = 2
 
-#: Alarms by their kind in hraft. Those with None are not listed, because clients of etcd avoid a node that lists any alarm.
+#: The etcd alarm type for each kind of hraft alarm. None means that the alarm is not reported through the etcd API, because etcd
+#: clients avoid a node that reports any alarm.
 ALARM_TYPES: Final[dict[AlarmKind, AlarmType | None]] = {
     DISK_FULL: AlarmType.NOSPACE,
     QUOTA_EXCEEDED: AlarmType.NOSPACE,
@@ -131,10 +132,12 @@ ALARM_TYPES: Final[dict[AlarmKind, AlarmType | None]] = {
 
 
 class EtcdService:
-    """Makes the plans of the calls for one node (see CALLS).
+    """Implements the etcd calls for one node. `CALLS` maps the calls to these methods.
 
-    Each method gets the message of the client, and the request that has brought it. They raise EtcdError, and so do their plans,
-    or else errors that `error_of` translates.
+    Each of those methods takes the client's decoded message and the HTTP request that carried it. It returns a plan
+    (`hraft.web.plans`): a description of the read or write, which is executed after the permission check.
+
+    The methods and their plans raise either EtcdError or an error that `error_of` can translate.
     """
 
     def __init__(self, node: NodeService, leases: LeaseClock, logins: Logins | None = None) -> None:
@@ -147,11 +150,11 @@ class EtcdService:
 
     @property
     def store(self) -> KeyValueStore:
-        """The present store. A snapshot from the leader replaces it."""
+        """The node's current store. Do not keep it: installing a snapshot from the leader replaces the store object."""
         return cast(KeyValueStore, self._node.state_machine)
 
     def header(self, revision: int | None = None) -> ResponseHeader:
-        """Return the header for a revision of the store, by default the present one."""
+        """Return the response header for a store revision, by default the current one. The header has the etcd revision."""
         present = self.store.revision if revision is None else revision
         return ResponseHeader(self._cluster_id, self._member_id, present + 1, self._node.term)
 
@@ -179,7 +182,8 @@ class EtcdService:
         put = put_of(message)
         if put.lease == NO_LEASE:
             raise errors.LeaseNotFound
-        if put == Put(put.key, put.value):  # The usual request. A transaction would take four times as long to apply.
+        # Fast path for a plain put, the most common request. A transaction would take four times as long to apply as `Set`.
+        if put == Put(put.key, put.value):
             return applied_write(
                 Set(put.key, put.value), lambda written: PutResponse(self.header(cast(Written, written).revision))
             )
@@ -212,11 +216,14 @@ class EtcdService:
         return applied_write(Compact(message.revision - 1), lambda _: HeaderResponse(self.header()))
 
     def watch(self, message: WatchCreateRequest, request: Request) -> Plan[int | None]:
-        """Return the revision of the store after which a watch begins, None for the present one, once this node has it.
+        """Return a plan that prepares a watch. Its result is the store revision after which the watch starts.
 
-        Without a leader, the watch begins with what this node has, and gets the other changes later.
+        A result of None means that the watch starts at the current revision. Unless this node already has the requested revision,
+        the plan first catches up with the leader. If there is no leader, the watch starts with the data that this node has, and
+        receives the missing changes later.
         """
-        # The store's revisions are one lower, and a watch there begins after its revision. -1 is before every history.
+        # Subtract 2 to convert the start revision: store revisions are one lower than etcd's, and `since` is exclusive, whereas
+        # `start_revision` is inclusive. A negative start becomes -1, which is older than any history.
         start = message.start_revision
         since = None if start == 0 else -1 if start < 0 else max(0, start - 2)
 
@@ -227,7 +234,8 @@ class EtcdService:
                 with suppress(errors.NotLeader, errors.ReadFailed):
                     await node.confirm_read()
             if since is None:
-                check_caught_up(node)  # Otherwise the present revision may be long past.
+                # Fail if this node has not caught up since it started, because its current revision may then be far in the past.
+                check_caught_up(node)
             return since
 
         return Call(ask, (Keys(*bounds(message.key or b"\0", message.range_end)),))
@@ -235,11 +243,11 @@ class EtcdService:
     # --- leases ----------------------------------------------------------------------------------
 
     def grant_lease(self, message: LeaseGrantRequest, request: Request) -> Plan[LeaseResponse]:
-        """Grant a lease of at least two seconds. Clients cannot choose its id."""
+        """Grant a lease with a TTL of at least two seconds. Unlike in etcd, clients cannot choose the lease id."""
         if message.ttl > _LEASE_TTL_SECONDS:
             raise EtcdError(OUT_OF_RANGE, "etcdserver: too large lease TTL")
         if message.id:
-            # The expiry of leases and the permissions rely on ids in the order of the log.
+            # Clients cannot choose ids, because lease expiry and permission checks rely on lease ids increasing in log order.
             raise EtcdError(INVALID, "etcdserver: clients cannot choose lease ids; use ID 0")
         ttl_seconds = min(max(message.ttl, _SHORTEST_LEASE_SECONDS), limits.LEASE_TTL_SECONDS)
 
@@ -250,14 +258,16 @@ class EtcdService:
         return applied_write(GrantLease(ttl_seconds, request.user), answer)
 
     def keep_alive(self, message: LeaseRequest, request: Request) -> Plan[LeaseResponse]:
-        """Renew a lease. The response for a lease that has ended has no TTL."""
+        """Renew a lease. If the lease has ended, the response has no TTL."""
 
         async def ask(node: NodeService) -> LeaseResponse:
             try:
                 times = await self._leases.keep_alive(message.id)
             except errors.LeaseNotFound as error:
-                error.__traceback__ = None  # It is a reference cycle with the failed Deferred.
-                await node.confirm_read()  # This node may still have the lease and its keys.
+                error.__traceback__ = None  # The traceback forms a reference cycle with the failed Deferred.
+                # Catch up with the leader before reporting that the lease has ended, because this node may still have the lease
+                # and its keys.
+                await node.confirm_read()
                 return LeaseResponse(self.header(), message.id)
             return LeaseResponse(self.header(), message.id, times.ttl_seconds)
 
@@ -270,15 +280,17 @@ class EtcdService:
         return applied_write(RevokeLease(message.id), lambda ended: HeaderResponse(self.header(cast(LeaseEnded, ended).revision)))
 
     def times(self, message: LeaseRequest, request: Request) -> Plan[LeaseResponse]:
-        """Return the remaining time of a lease; -1 if it has ended."""
+        """Return the remaining time of a lease, in seconds. The TTL in the response is -1 if the lease has ended."""
 
         async def ask(node: NodeService) -> LeaseResponse:
             try:
                 times = await self._leases.times(message.id)
             except errors.LeaseNotFound as error:
-                error.__traceback__ = None  # As in `keep_alive`.
+                error.__traceback__ = None  # The traceback forms a reference cycle with the failed Deferred.
                 times = None
-            await node.confirm_read()  # This node may not have applied the last keys yet, or the end of the lease.
+            # Catch up with the leader, because this node may not yet have applied the lease's latest keys, or the end of the
+            # lease.
+            await node.confirm_read()
             lease = self.store.lease(message.id)
             if times is None or lease is None:
                 return LeaseResponse(self.header(), message.id, -1)
@@ -288,7 +300,11 @@ class EtcdService:
         return Call(ask, (OfLease(message.id, shows_keys=message.keys),))
 
     def list_leases(self, message: None, request: Request) -> Plan[LeaseLeasesResponse]:
-        """Return all leases, but of those of keys with a time to live only as many as fit into one message."""
+        """Return the ids of all leases.
+
+        Keys with a time to live have leases too, and there can be very many of them. Only the first `limits.LEASES_COUNT` of
+        those leases are listed, so that the response fits into one message.
+        """
 
         def answer(store: KeyValueStore) -> Steps[LeaseLeasesResponse]:
             response = LeaseLeasesResponse(self.header(store.revision), [])
@@ -303,7 +319,11 @@ class EtcdService:
     # --- cluster ---------------------------------------------------------------------------------
 
     def members(self, message: None, request: Request) -> Plan[MemberListResponse]:
-        """Return the members. Some clients ask before they log in: then only the addresses to connect to."""
+        """Return the cluster members.
+
+        Some clients make this call before they log in. A client without valid credentials gets only the member ids and client
+        URLs.
+        """
 
         async def ask(node: NodeService) -> MemberListResponse:
             response = self._members()
@@ -317,7 +337,7 @@ class EtcdService:
         return Call(ask)
 
     def _members(self) -> MemberListResponse:
-        """Return all members. One that has not connected since this node has started has no address for clients."""
+        """Return all members. A member has no client URL if it has not connected to this node since this node started."""
         configuration, members = self._node.status().configuration, []
         for node_id, raft_address in configuration.members.items():
             address = self._node.http_address_of(node_id)
@@ -332,7 +352,7 @@ class EtcdService:
         return self._change_member(MemberChange.REMOVE, message.id)
 
     def promote_member(self, message: MemberRequest, request: Request) -> Plan[MemberListResponse]:
-        """Let a learner vote."""
+        """Promote a learner to a voter."""
         return self._change_member(MemberChange.PROMOTE, message.id)
 
     def _change_member(self, change: MemberChange, number: int) -> Plan[MemberListResponse]:
@@ -342,9 +362,14 @@ class EtcdService:
         return self._change(change, node_id, self._members)
 
     def _change(self, change: MemberChange, node_id: str, answer: Callable[[], Any]) -> Plan[Any]:
-        """Change a member. The leader reports a refusal as final once it has waited for a while, also one that can pass."""
+        """Return a plan that removes or promotes a member, or transfers leadership to it, and then returns `answer()`.
+
+        After waiting for a while, the leader reports every refusal as permanent, even if a retry could succeed. The plan marks
+        such refusals as temporary again, so that etcd clients retry them.
+        """
         voters = self._node.status().configuration.voters
-        # As in etcd, a learner that lags is a failed precondition.
+        # A retry can succeed for a removal, unless the member is the only voter, and for a transfer to a voter. Promotions are
+        # left out: as in etcd, promoting a learner that lags is reported as a failed precondition.
         can_pass = {MemberChange.REMOVE: list(voters) != [node_id], MemberChange.TRANSFER: node_id in voters}.get(change)
 
         async def ask(node: NodeService) -> Any:
@@ -352,7 +377,9 @@ class EtcdService:
                 outcome = await node.change_member(change, node_id)
             except errors.ChangeRefused as error:
                 raise errors.ChangeRefused(str(error), error.temporary or bool(can_pass)) from None
-            if (change, node_id) != (MemberChange.REMOVE, node.node_id):  # A removed node receives no more entries.
+            # Wait until this node has applied the change, unless it has removed itself: a removed node receives no more log
+            # entries.
+            if (change, node_id) != (MemberChange.REMOVE, node.node_id):
                 await until_applied(node, outcome.index)
             return answer()
 
@@ -366,16 +393,16 @@ class EtcdService:
         return self._change(MemberChange.TRANSFER, node_id, lambda: HeaderResponse(self.header()))
 
     def _member(self, number: int) -> str | None:
-        """Return the id of a member by its number in etcd."""
+        """Return the node id of the member with this numeric etcd id, or None if there is no such member."""
         members = self._node.status().configuration.members
         return next((node_id for node_id in members if number_of(node_id) == number), None)
 
     def hash(self, message: HashRequest, request: Request) -> Plan[HashResponse]:
-        """Return a hash of all keys, to compare members at a revision."""
+        """Return a hash of all keys, which lets an operator check that members have the same data at a revision."""
 
         def answer(store: KeyValueStore) -> Steps[HashResponse]:
             header, compact_revision = self.header(store.revision), store.oldest_revision + 2 if store.is_compacted else -1
-            found = 1  # An empty store has a hash, too.
+            found = 1  # Start at 1, so that even an empty store has a nonzero hash.
             pairs, _ = yield from found_in(store, RangeRequest(b"\0", b"\0", revision=message.revision))
             for number, (key, record) in enumerate(pairs):
                 revisions = record.create_revision, record.mod_revision
@@ -398,11 +425,11 @@ class EtcdService:
         return StatusResponse(self.header(), ETCD_VERSION, size_bytes, leader, *indexes, problems, size_bytes, is_learner)
 
     def alarms(self, message: AlarmRequest, request: Request) -> Plan[AlarmResponse]:
-        """Return the alarms that this node knows."""
+        """Return the active alarms, as far as this node has information about them."""
         return AlarmResponse(self.header(), listed_alarms(self._node.alarms.active) if message.action is AlarmAction.GET else [])
 
     def defragment(self, message: None, request: Request) -> Plan[Empty]:
-        """Do nothing: the log is compacted by itself."""
+        """Do nothing: hraft compacts its log automatically."""
         return Empty()
 
     def auth_status(self, message: None, request: Request) -> Plan[AuthStatusResponse]:
@@ -410,7 +437,10 @@ class EtcdService:
         return AuthStatusResponse(self.header(), self.logins is not None, 1)
 
     def authenticate(self, message: AuthenticateRequest, request: Request) -> Plan[AuthenticateResponse]:
-        """Check a password. The token is the value of a Basic Authorization header, so no node has to remember it."""
+        """Check a user's password, and return a token for further requests.
+
+        The token is the value of an HTTP Basic Authorization header with these credentials, so no node has to store tokens.
+        """
         logins = self.logins
         if logins is None:
             raise EtcdError(PRECONDITION, "etcdserver: authentication is not enabled")
@@ -426,17 +456,23 @@ class EtcdService:
         return Call(ask)
 
     def unhealthy_reason(self, excluded: Container[str] = (), needs_leader: bool = True) -> str:
-        """Return why clients should not use this node, or an empty string. Alarms whose names are in `excluded` do not count."""
+        """Return the reason why clients should not use this node, or an empty string if the node is healthy.
+
+        Alarms whose etcd names are in `excluded` are ignored. If `needs_leader` is false, a node without a leader can be healthy.
+        """
         leader_id = self._node.leader_id or (None if needs_leader else self._node.node_id)
         if leader_id is None or self._node.removal is not None:
             return "RAFT NO LEADER"
-        # The check that needs no leader is a liveness probe, and a restart would not end a pause.
+        # A paused node (one that temporarily serves no clients) is unhealthy only if `needs_leader` is true. The check without
+        # `needs_leader` is used as a liveness probe: failing it restarts the node, which would not end the pause.
         if needs_leader and self._node._pause.reason:
             return self._node._pause.reason
         own, leader = number_of(self._node.node_id), number_of(leader_id)
-        # All nodes reach the quota together. If a load balancer avoided them, no client could delete keys.
+        # Ignore the quota alarm, because all nodes reach the storage quota together. If a load balancer then avoided them all, no
+        # client could delete keys to free space.
         for each in listed_alarms(alarm for alarm in self._node.alarms.active if alarm.kind != QUOTA_EXCEEDED):
-            # Only the disk of the leader matters to the writes of clients of other nodes.
+            # An alarm counts if it is this node's own, or if the leader is out of space. No other node's disk affects the writes
+            # of this node's clients.
             is_affected = each.member_id == own or (each.member_id == leader and each.alarm is AlarmType.NOSPACE)
             if is_affected and each.alarm.name not in excluded:
                 return f"ALARM {each.alarm.name}"
@@ -444,30 +480,34 @@ class EtcdService:
 
 
 def listed_alarms(alarms: Iterable[Alarm]) -> list[AlarmMember]:
-    """Return the alarms that etcd has, too, once for each member."""
+    """Convert hraft alarms to etcd alarms, one for each member and type. Skip alarms that have no etcd equivalent."""
     typed = ((member, ALARM_TYPES[alarm.kind]) for alarm in alarms for member in alarm.members)
     return list(dict.fromkeys(AlarmMember(number_of(name_of(member)), kind) for member, kind in typed if kind is not None))
 
 
 class EtcdCall(Struct, frozen=True):
-    """A call with a response to each request. `name` is that of gRPC, and `paths` are those of the JSON gateway below /v3/."""
+    """The declaration of an etcd call in which each request gets one response.
+
+    `name` is the gRPC service and method, such as "KV/Range". `paths` are the call's paths under /v3/ in the JSON gateway.
+    """
 
     name: str
     paths: tuple[str, ...]
     permission: Permission
-    #: None if the request has no members.
+    #: The type of the request message, or None if the request has no fields.
     message: type[Struct] | None
     plan: Callable[[EtcdService, Any, Request], Plan[Any]]
-    #: The client may send more requests in the same stream, and gets a response to each.
+    #: Whether this is a streaming call, in which the client may send several requests and gets a response to each.
     is_stream: bool = False
-    #: See `hraft.web.routing.Endpoint`.
+    #: Whether some requests write keys, although users with the read role may make the call. See `hraft.web.routing.Endpoint`.
     may_write: bool = False
+    #: Whether the response may wait indefinitely for other clients, as a lock request does.
     may_wait: bool = False
-    #: That of its service in gRPC.
+    #: The protobuf package of the call's gRPC service.
     package: str = "etcdserverpb"
 
     def endpoint(self, error_response: Callable[[BaseException, Problem | None], Response]) -> Endpoint:
-        """Return the declaration of this call for a protocol with these errors."""
+        """Return the `Endpoint` decorator for this call. `error_response` renders errors in the protocol's format."""
         return Endpoint(
             self.permission,
             error_response=error_response,
@@ -477,7 +517,7 @@ class EtcdCall(Struct, frozen=True):
         )
 
 
-#: The calls that a node also answers while it serves no clients because of split brain.
+#: The calls that a node still answers when it has stopped serving clients because of a split brain.
 _STATUS_CALLS: Final = ("Maintenance/Status", "Maintenance/Alarm", "Cluster/MemberList", "Auth/AuthStatus", "Auth/Authenticate")
 
 CALLS: Final = (
@@ -506,5 +546,5 @@ CALLS: Final = (
 
 
 def number_of(name: str) -> int:
-    """Return the id of a cluster or member, which are numbers in etcd."""
+    """Hash a cluster id or node id to a positive 63-bit integer. These ids are strings in hraft, but integers in etcd."""
     return int.from_bytes(blake2b(name.encode(), digest_size=8).digest(), "big") % (2**63 - 1) + 1

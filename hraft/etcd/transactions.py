@@ -1,4 +1,4 @@
-"""Transactions of etcd's API: translates them for the store, and its results for the client."""
+"""Translates etcd transactions into transactions of hraft's store, and the store's results into etcd responses."""
 
 from __future__ import annotations
 
@@ -53,18 +53,19 @@ from hraft.web.bodies import STEP_RECORDS_COUNT
 from hraft.web.permissions import touches_of
 from hraft.web.plans import LINEARIZABLE, LOCAL, Plan, Read, Then
 
-#: The results of the reads of earlier revisions in a transaction, by the id() of the RangeRequest.
+#: The results of a transaction's reads at past revisions, by the id() of each RangeRequest.
 _Past: TypeAlias = Mapping[int, Found]
-#: Returns the header for a revision of the store.
+#: A function that returns the response header for a store revision.
 _Header: TypeAlias = Callable[[int], ResponseHeader]
 
 
 def plan_of(message: TxnRequest, header: _Header) -> Plan[TxnResponse]:
-    """Return the plan of a transaction. Raises EtcdError for an invalid one."""
+    """Return the plan that executes an etcd transaction. Raise EtcdError if the transaction is invalid."""
     transaction = transaction_of(message)
     operations = list(simple_operations(message))
     if not any(each.request_put or each.request_delete_range for each in operations):
-        # Comparisons cannot ask for old data themselves.
+        # Use this node's possibly stale data only if there are reads and all of them are serializable. Comparisons have no
+        # `serializable` flag, so a transaction with only comparisons is linearizable.
         is_local = bool(operations) and all(each.request_range and each.request_range.serializable for each in operations)
         return Read(
             tuple(touches_of(transaction)),
@@ -79,17 +80,20 @@ def plan_of(message: TxnRequest, header: _Header) -> Plan[TxnResponse]:
         past, unavailable = reads.found, reads.unavailable
         if not unavailable:
             return write(transaction, past)
-        # An error only if that branch is executed, as in etcd.
+        # Some reads at past revisions have failed. As in etcd, the transaction must fail only if it executes a branch that
+        # contains such a read, so rewrite those branches to make the store reject them.
         checked = _without(unavailable, message, transaction)
         try:
             checked.check()
-        except ValueError:  # Several nested transactions have such reads.
+        # The rewritten transaction is invalid if several nested transactions contain failed reads. Report the first read error.
+        except ValueError:
             raise EtcdError(*next(iter(unavailable.values()))) from None
         return write(checked, past)
 
     if not _has_past_reads(message):
         return write(transaction, {})
-    # Before the transaction, so that an error means that nothing was done. The past does not change.
+    # Do the reads at past revisions before submitting the write, so that an error in them means that nothing was written. Reading
+    # early is safe, because past revisions never change.
     return Then(Read(tuple(touches_of(transaction)), lambda store: _PastReads(store).of(message)), write_with)
 
 
@@ -99,7 +103,7 @@ def _transacted(message: TxnRequest, transacted: Transacted, past: _Past, header
 
 
 def transaction_of(request: TxnRequest) -> Transaction:
-    """Return the transaction of the store. Raises EtcdError for an invalid one."""
+    """Convert an etcd transaction into a store transaction. Raise EtcdError if the transaction is invalid."""
     transaction = _transaction(request)
     try:
         transaction.check()
@@ -157,7 +161,7 @@ _RELATIONS: Final = {
 
 
 def _compare(compare: Compare) -> commands.Compare:
-    """Return the comparison of the store."""
+    """Convert an etcd comparison into a store comparison."""
     check_key(compare.key)
     start, end = bounds(compare.key, compare.range_end)
     relation: Any = _RELATIONS[compare.result]
@@ -168,7 +172,8 @@ def _compare(compare: Compare) -> commands.Compare:
         return commands.Compare(start, target, relation, operand, end)
     if compare.target in (CompareTarget.CREATE, CompareTarget.MOD) and operand > 0:
         if operand == 1 and relation != ">":
-            # No key has revision 1 in etcd, but the store's first revision has this number there.
+            # etcd revision 1 is the empty store, so no key has it. It needs special handling, because subtracting 1 would give
+            # the store revision 0, which in a comparison matches a missing key.
             return {"=": never, "!=": always, "<": commands.Compare(start, target, "<", 1, end)}[relation]
         operand -= 1
     if operand < 0:
@@ -199,7 +204,7 @@ def _responses(
 
 
 def _has_past_reads(request: TxnRequest) -> bool:
-    """Return whether a transaction reads earlier revisions."""
+    """Return whether a transaction, or one nested in it, contains a read at a specific past revision."""
     return any(
         (each.request_range is not None and each.request_range.revision > 0)
         or (each.request_txn is not None and _has_past_reads(each.request_txn))
@@ -208,21 +213,26 @@ def _has_past_reads(request: TxnRequest) -> bool:
 
 
 class _PastReads:
-    """The reads of earlier revisions in a transaction. The store does not execute them, since their results cannot change.
+    """Executes a transaction's reads at past revisions, before the transaction is submitted.
 
-    They have the limits that the store has for its own reads.
+    Their results cannot change, so the store does not have to execute these reads as part of the transaction. They are subject to
+    the same key count and size limits as the reads that the store does execute.
     """
 
     def __init__(self, store: KeyValueStore) -> None:
         self._store = store
-        #: The keys, or the code and the text of the error, by the id() of the RangeRequest.
+        #: The keys that each successful read has found, by the id() of its RangeRequest.
         self.found: dict[int, Found] = {}
+        #: The error code and message of each failed read, by the id() of its RangeRequest.
         self.unavailable: dict[int, tuple[int, str]] = {}
-        #: What the present branch has read so far.
+        #: The number of keys and the number of bytes that the current branch has read so far.
         self._keys_count = self._size_bytes = 0
 
     def of(self, request: TxnRequest) -> Steps[_PastReads]:
-        """Read for both branches. Only one of them is executed, so the larger one counts."""
+        """Do the past reads of both branches of `request`, and return this object.
+
+        Only one branch will be executed, so only the larger branch counts against the limits.
+        """
         before = most = self._keys_count, self._size_bytes
         for branch in (request.success, request.failure):
             self._keys_count, self._size_bytes = before
@@ -235,7 +245,7 @@ class _PastReads:
                         self.found[id(wanted)] = yield from self._read(wanted)
                     except EtcdError as error:
                         self.unavailable[id(wanted)] = error.code, str(error)
-                        break  # This branch fails if it is executed.
+                        break  # Skip the rest of this branch, because the branch fails if it is executed.
                     yield
             else:
                 most = max(most[0], self._keys_count), max(most[1], self._size_bytes)
@@ -257,20 +267,23 @@ class _PastReads:
         return iter(pairs), count
 
 
-#: Ids of leases that never exist. The store rejects a transaction with such a lease, but only if it executes that branch.
+#: A lease id that no lease ever has; it replaces negative ids in puts. The store rejects a transaction that contains a put with
+#: this id, but only if it executes the branch with that put.
 NO_LEASE: Final = 2**63 - 1
 
 
 def _without(unavailable: Mapping[int, tuple[int, str]], request: TxnRequest, transaction: Transaction) -> Transaction:
-    """Return a transaction that the store rejects if it executes a branch with an unavailable read.
+    """Return a copy of `transaction` that the store rejects if it executes a branch with a failed read.
 
-    `unavailable` has the error of each such read by its id().
+    `unavailable` maps the id() of each failed RangeRequest to its error. A branch that contains such a read is replaced by a put
+    with a nonexistent lease, whose id encodes the error (see `FAILING_LEASES`).
     """
 
     def branch(asked: Sequence[RequestOp], operations: Sequence[Operation]) -> Iterator[Operation]:
         for each in asked:
             if id(each.request_range) in unavailable:
-                yield Put(b"", b"", FAILING_LEASES[unavailable[id(each.request_range)]])  # No client can write the empty key.
+                # Use the empty key, which no client can write, so that this put cannot collide with a put of the client.
+                yield Put(b"", b"", FAILING_LEASES[unavailable[id(each.request_range)]])
                 return
         for each, operation in zip(asked, operations, strict=True):
             nested = each.request_txn
@@ -281,7 +294,11 @@ def _without(unavailable: Mapping[int, tuple[int, str]], request: TxnRequest, tr
 
 
 class _Revisions:
-    """The store's revision after each operation of a transaction."""
+    """Computes the store revision to report for each operation of an executed transaction.
+
+    Operations before the first write get the revision from before the transaction. The first write and all operations after it
+    get the transaction's revision.
+    """
 
     def __init__(self, transacted: Transacted) -> None:
         self._last = transacted.revision
@@ -289,7 +306,7 @@ class _Revisions:
         self._writes = any(map(_writes, _flattened(transacted.results)))
 
     def after(self, result: OperationDone) -> int:
-        """Return the revision after the next operation, which had this result."""
+        """Return the store revision after the operation with this result. Call this once for each operation, in order."""
         self._has_written = self._has_written or _writes(result)
         return self._last if self._has_written or not self._writes else self._last - 1
 

@@ -1,8 +1,11 @@
-"""The calls of etcd for users and roles, with the users of the cluster (`hraft users`).
+"""The etcd calls for users and roles, mapped onto the cluster's users (those that `hraft users` manages).
 
-A user here has one of three roles, and can be limited to some keys. So these roles are the only ones, and a user without any has
-no keys. etcd's role `root` is `admin`. In etcd, the keys belong to a role, so a limited user is shown with a role of its own,
-such as `write:bob`.
+An hraft user has one of three fixed roles, and can be limited to certain keys. This model is mapped to etcd's as follows:
+
+- The three roles are the only ones that can be granted. etcd's role `root` is hraft's `admin`.
+- What etcd calls a user without a role is an hraft user who has access to no keys.
+- In etcd, key permissions belong to a role, not to a user. A user who is limited to certain keys is therefore shown with a
+  personal role, such as `write:bob`.
 """
 
 from __future__ import annotations
@@ -67,7 +70,11 @@ def _shown_role(user: User) -> str | None:
 
 
 def _cluster_user(service: EtcdService, store: KeyValueStore, name: str) -> User:
-    """Return a user who can be changed. A user in the file would keep its access, even if the cluster has one with this name."""
+    """Return the user `name` from the cluster's store, in order to change or remove it. Raise EtcdError if there is none.
+
+    Also raise EtcdError if this node's users file defines the name. The user from the file would keep its access, even if the
+    cluster has a user with the same name and that user is changed.
+    """
     if name in _enabled(service).file_users:
         raise EtcdError(PRECONDITION, "etcdserver: this user is in a file; use `hraft users` there")
     if name not in store.users:
@@ -85,7 +92,7 @@ def _set(service: EtcdService, user: User, former_index: int | None = None) -> P
 
 
 def _changed(service: EtcdService, name: str, change: Callable[[User], User]) -> Plan[HeaderResponse]:
-    """Replace a user of the cluster with the result of `change`."""
+    """Return a plan that replaces the cluster user `name` with `change(user)`."""
     _enabled(service)
 
     def answer(store: KeyValueStore) -> Plan[HeaderResponse]:
@@ -97,7 +104,10 @@ def _changed(service: EtcdService, name: str, change: Callable[[User], User]) ->
 
 
 def _with_hash(service: EtcdService, password: str, then: Callable[[str | None], Plan[HeaderResponse]]) -> Plan[HeaderResponse]:
-    """Hash a password in a thread, and continue with its hash. Without a password, a user can only have tokens."""
+    """Return a plan that hashes `password` in a thread, and then continues with `then(hash)`.
+
+    If the password is empty, `then` gets None. Such a user can log in only with tokens.
+    """
     logins = _enabled(service)
     if not password:
         return then(None)
@@ -169,7 +179,11 @@ def delete_user(service: EtcdService, message: UserRequest, request: Request) ->
 
 
 def grant_role(service: EtcdService, message: GrantRoleRequest, request: Request) -> Plan[HeaderResponse]:
-    """Give a user without access this role for all keys, or raise the role of a user. Never remove a right or a limit."""
+    """Grant a role to a user. This never removes a permission, and never lifts a restriction to certain keys.
+
+    A user who has no access yet gets the role for all keys. A user with a lower role is upgraded; if that user is restricted to
+    certain keys, the call fails instead. A user with the same or a higher role is not changed.
+    """
     role = _role(message.role.removesuffix(f":{message.user}"))
 
     def change(user: User) -> User:
@@ -205,7 +219,10 @@ def list_roles(service: EtcdService, message: None, request: Request) -> Plan[Ro
 
 
 def get_role(service: EtcdService, message: RoleRequest, request: Request) -> Plan[RoleResponse]:
-    """Return the permissions of a role: all keys, or those of its user."""
+    """Return the key permissions of a role.
+
+    A built-in role covers all keys. A personal role, such as `write:bob`, covers the keys to which that user is limited.
+    """
     role, colon, name = message.role.partition(":")
     if not colon:
         return RoleResponse(service.header(), [_permission(Rule(b"", "read" if _role(role) == "read" else "write"))])

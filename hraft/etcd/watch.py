@@ -1,6 +1,6 @@
-"""The messages of watches: lines of JSON, or of gRPC.
+"""Encodes the messages of etcd watches, either as JSON lines or as gRPC messages.
 
-With HTTP/1.1, each line is one chunk, because clients parse chunk by chunk.
+Over HTTP/1.1, each JSON line is sent as exactly one chunk, because clients parse each chunk separately.
 """
 
 from __future__ import annotations
@@ -32,9 +32,10 @@ from hraft.limits import QUIET_REVISIONS_COUNT
 from hraft.web.store.watch_hub import WatchFilter, leaderless
 
 _encode: Final = msgspec.json.Encoder().encode
-#: Messages to clients that ask for this are cut, as in etcd.
+#: If a client sets `fragment` in its watch request, a message with more bytes of events than this is split, as in etcd.
 FRAGMENT_BYTES = 1536 * 1024
-#: Clients begin a watch again after every error with the code UNAVAILABLE, except after the one with exactly this text.
+#: The error message that makes clients stop retrying. They restart a watch after every UNAVAILABLE error, unless the error has
+#: exactly this message.
 NO_LEADER: Final = "etcdserver: no leader"
 
 EtcdWatchT = TypeVar("EtcdWatchT", bound="EtcdWatch")
@@ -42,10 +43,11 @@ EtcdWatchT = TypeVar("EtcdWatchT", bound="EtcdWatch")
 
 @dataclass(frozen=True, slots=True)
 class EtcdWatch(WatchFilter):
-    """A watch as in `hraft.web.store.watch_hub`, with the messages of etcd.
+    """A watch filter for `hraft.web.store.watch_hub` that encodes its messages in etcd's JSON format.
 
-    `header` returns the header for a revision of the store, by default the present one. `is_chunked`: messages are HTTP chunks.
-    `needs_leader`: the client has sent the metadata `hasleader`.
+    `header` is a function that returns the response header for a store revision, or for the current revision if given None.
+    `is_chunked` is true if each message must be framed as an HTTP chunk. `needs_leader` is true if the client has sent the
+    `hasleader` metadata, which asks that the watch be ended when this node has no leader.
     """
 
     watch_id: int = 0
@@ -68,19 +70,25 @@ class EtcdWatch(WatchFilter):
         return type(self), self.wants_previous, self.filters
 
     def skip_quiet(self, store: KeyValueStore, since: int | None) -> int | None:
-        """Return the revision after which the watch begins: the present one if its only key has not changed after `since`.
+        """Return the store revision after which the watch should start, given that the client has asked for `since`.
 
-        Clients resume a watch at its last event, which the history may have lost long ago, such as that of a waiting lock.
+        Return the current revision if the watch covers a single key and that key has not changed after `since`. In all other
+        cases, return `since`.
+
+        Skipping ahead avoids a needless "compacted" error. Clients resume a watch at its last event. For a key that rarely
+        changes, such as the key that a lock waiter watches, that event may have left the history long ago.
         """
         if since is None or self.end is not None or not 0 < store.revision - since <= QUIET_REVISIONS_COUNT:
             return since
-        if since < store.raised_revision:  # That revision may be one of another store, where the key had another value.
+        # The store's revision has jumped since then, as it does in a restore. `since` may therefore be a revision of another
+        # store, in which the key had a different value. Do not skip ahead.
+        if since < store.raised_revision:
             return since
         record = store.get(self.start)
         return store.revision if record is not None and record.mod_revision <= since else since
 
     def event(self, event: history.Event) -> bytes:
-        """Encode an event; an empty result means that the watch leaves it out."""
+        """Encode an event. Return empty bytes if the watch's filters exclude the event."""
         record, previous = event.record, event.previous
         if (FilterType.NODELETE if record is None else FilterType.NOPUT) in self.filters:
             return b""
@@ -93,32 +101,39 @@ class EtcdWatch(WatchFilter):
         return self._encoded(message)
 
     def begin(self, revision: int) -> bytes:
-        """Return the first message. Its header has the present revision, wherever the watch starts."""
+        """Return the "created" message. Its header has the store's current revision, even if the watch starts earlier."""
         return self.message(created=True)
 
     def change(self, revision: int, events: Sequence[bytes]) -> bytes:
-        """Return the message with the events of one revision. Its header has the present one."""
+        """Return the message with the encoded events of one revision. Its header has the store's current revision."""
         return self._written(WatchResponse(self.header(None), self.watch_id), events)
 
     def progress(self, revision: int) -> bytes:
         return self._written(WatchResponse(self.header(revision), self.watch_id)) if self.progress_notify else b""
 
     def error(self, problem: Problem) -> bytes:
-        """Cancel the watch if the history was compacted. Otherwise report an error after which clients resume it."""
+        """Return the last message of a watch that ends because of `problem`.
+
+        If the history was compacted, the message cancels the watch. In all other cases, the message is an UNAVAILABLE error,
+        after which clients resume the watch.
+        """
         oldest_revision = problem.members.get("oldest_revision")
         if isinstance(oldest_revision, int):
             return self.canceled(oldest_revision)
         return self._failed(NO_LEADER if problem.detail == leaderless().detail else "etcdserver: server stopped")
 
     def canceled(self, oldest_revision: int) -> bytes:
-        """Return the message that the history was compacted: it has only the changes after this revision of the store."""
+        """Return the message that cancels the watch because the history was compacted.
+
+        `oldest_revision` is a store revision. The history contains only the changes after it.
+        """
         header = self.header(None)
         header.revision = 0
-        compact_revision = oldest_revision + 2 if oldest_revision else -1  # As etcd says that it has never compacted.
+        compact_revision = oldest_revision + 2 if oldest_revision else -1  # etcd reports -1 if it has never compacted.
         return self._written(WatchResponse(header, self.watch_id, canceled=True, compact_revision=compact_revision))
 
     def message(self, **members: Any) -> bytes:
-        """Return a message without events, with the present revision."""
+        """Return a message that has no events. `members` are its `WatchResponse` fields; its header has the current revision."""
         return self._written(WatchResponse(self.header(None), self.watch_id, **members))
 
     def _failed(self, text: str) -> bytes:
@@ -141,7 +156,10 @@ class EtcdWatch(WatchFilter):
 
 @dataclass(frozen=True, slots=True)
 class GrpcWatch(EtcdWatch):
-    """A watch in a stream of gRPC. `fragment`: the client accepts the events of one revision in several messages."""
+    """An etcd watch that encodes its messages for a gRPC stream.
+
+    `fragment` is true if the client allows the events of one revision to be split over several messages.
+    """
 
     fragment: bool = False
 
@@ -150,7 +168,7 @@ class GrpcWatch(EtcdWatch):
         return True
 
     def _failed(self, text: str) -> bytes:
-        """Return nothing: the whole stream must end."""
+        """Return empty bytes, which tells the caller to end the whole gRPC stream instead of sending an error message."""
         return b""
 
     def _encoded(self, event: Event) -> bytes:
@@ -171,7 +189,7 @@ class GrpcWatch(EtcdWatch):
 
 
 def watch_of(request: WatchCreateRequest, header: Callable[[int | None], ResponseHeader], kind: type[EtcdWatchT]) -> EtcdWatchT:
-    """Return the filter for a request. Without a key, it begins with the first possible one."""
+    """Return a watch filter of class `kind` for a request. An empty key in the request means the lowest possible key."""
     start, end = bounds(request.key or b"\0", request.range_end)
     return kind(
         start,

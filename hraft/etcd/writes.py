@@ -1,7 +1,8 @@
-"""The plan of each write in etcd's API.
+"""Makes each write in the etcd API wait until this node has applied it.
 
-etcd responds to a write when the member that was asked has applied it. Clients rely on that: they expect their own writes in
-serializable reads, and revisions that do not go back. So no answer from the data of this node has to wait for anything.
+etcd responds to a write only after the member that received the request has applied the write. Clients rely on this: they expect
+serializable reads to show their own writes, and they expect revisions never to decrease. Because the writes wait, a response that
+is built from this node's local data never has to wait.
 """
 
 from __future__ import annotations
@@ -17,5 +18,5 @@ T = TypeVar("T")
 
 
 def applied_write(command: Command, answer: Callable[[Result], Answer[T]]) -> Write[T]:
-    """Return the plan to commit a command, and to call `answer` when this node has applied it."""
+    """Return a plan that commits `command`, waits until this node has applied it, and then calls `answer` with the result."""
     return Write(command, answer, waits_until_applied=True)
