@@ -1,9 +1,11 @@
-r"""Who asks a node for what: the observers of requests, and the access log, which is one of them.
+r"""The access log, and the `Observer` interface through which it receives each answered request.
 
-    Api.answer --Answered--> access_log                    a line in a file
-                         \-> hraft.web.admin.top.Sample    counts, while a client waits for /v1/requests
+There are two kinds of observers:
 
-Nothing is recorded while neither of them is in use.
+    Api.answer --Answered--> access_log                    writes a line to a file
+                         \-> hraft.web.admin.top.Sample    collects statistics while a client waits for /v1/requests
+
+While there is no observer, requests are not recorded.
 """
 
 from __future__ import annotations
@@ -21,9 +23,10 @@ from hraft.kv.ranges import TO_THE_LAST
 from hraft.web.noted_writes import NotedWrite
 from hraft.web.routing import Handler, Route
 
-#: The keys of one write that are beyond this size of its line are summarised.
+#: The maximum size of the individual keys that a log line lists for one write. The remaining keys are summarized as
+#: `more=LOWEST,HIGHEST`.
 LOGGED_KEYS_BYTES = 64 * 1024
-#: A key is encoded as in a path, so it has no spaces, quotes, commas or equals signs.
+#: Percent-encodes a key as in a URL path, so that the logged key has no spaces, quotes, commas or equals signs.
 _encoded = partial(quote_from_bytes, safe="/:@")
 
 
@@ -40,24 +43,30 @@ class Answered(msgspec.Struct, frozen=True):
     writes: Sequence[NotedWrite] = ()
 
 
-#: Called for each request, in the reactor thread.
+#: A callback that is called in the reactor thread for each answered request.
 Observer = Callable[[Answered], object]
 
 
 def access_log(write: Callable[[str], object], wall: Callable[[], float]) -> Observer:
-    """Return an observer that writes a line in the Common Log Format for each request, with its seconds and its changes."""
+    """Return an observer that passes one line for each request to `write`. `wall` returns the Unix time.
+
+    The line is in the Common Log Format, followed by the request's duration in seconds and the keys that it changed.
+    """
 
     def log(answered: Answered) -> None:
         request, response = answered.request, answered.response
         target = request.path + (b"?" + request.query if request.query else b"")
-        # Both are sent by clients. Quotes and control characters would forge fields and lines.
+        # The method and the target come from the client. Escape them, because quotes and control characters would let the client
+        # forge fields and lines in the log.
         line = f"{request.method.decode('latin-1')} {target.decode('latin-1')} {answered.protocol}"
         asked = _quoted(line) if request.method else "-"
         size = "-" if response.stream is not None or not response.body else len(response.body)
         who = f"{request.peer or '-'} - {_quoted(answered.user).replace(' ', '_') or '-'}"
         at = datetimeToLogString(wall())
         end = f"{response.status} {size} {answered.seconds:.4f}"
-        if answered.writes:  # Some scripts count the fields from the beginning, and others from the end.
+        # Write the status, size and duration both before and after the list of changes. Some scripts that parse the log count
+        # fields from the start of the line, and others count from the end.
+        if answered.writes:
             end = " ".join([end, *(field for each in answered.writes for field in _fields_of(each)), end])
         write(f'{who} {at} "{asked}" {end}\n')
 

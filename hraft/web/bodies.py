@@ -20,7 +20,8 @@ from hraft.kv.json_input import check_names
 from hraft.kv.records import KeyValue, Record
 from hraft.long_work import Steps, in_turn
 
-#: A response is rendered in steps of at most this many records or bytes, whichever is reached first.
+#: A large response is rendered in steps, between which the event loop can run. A step ends after this many records or this many
+#: bytes, whichever limit is reached first.
 STEP_RECORDS_COUNT = 64
 STEP_BYTES = 64 * 1024
 
@@ -31,7 +32,10 @@ _Text = Annotated[str, msgspec.Meta(min_length=1)]
 
 
 class Join(msgspec.Struct, forbid_unknown_fields=True):
-    """A join request. Without an id (as in hraftd) the address is the id; `empty_log` and `learner` are extensions of hraft."""
+    """The body of POST /join.
+
+    If `id` is missing, the address serves as the id, as in hraftd. `empty_log` and `learner` exist only in hraft.
+    """
 
     addr: _Text
     id: _Text | None = None
@@ -47,14 +51,17 @@ _KINDS = {b"{": "an object", b"[": "an array", b"t": "a boolean", b"f": "a boole
 
 
 def members_count(body: bytes) -> int:
-    """Estimate the number of members of all JSON objects, to reject too many before decoding them: 90,000 take 60 ms."""
-    return body.count(b'":') - body.count(b'\\":')  # Quotation marks within strings are escaped.
+    """Estimate the total number of members in all JSON objects of `body`, without decoding it.
+
+    This lets a caller reject an oversized body cheaply. Decoding 90,000 members takes 60 ms.
+    """
+    return body.count(b'":') - body.count(b'\\":')  # Do not count escaped quotation marks, which are inside strings.
 
 
 def parse_pairs(body: bytes) -> Set | SetMany | None:
     """Return the command for a body like `{"key":"value", ...}`, or None for `{}` and `null`. Raise Problem for an invalid body.
 
-    As in Go's encoding/json, a null value is an empty string, and of a repeated key the last value counts.
+    As in Go's encoding/json, a null value is treated as an empty string, and the last value of a duplicate key wins.
     """
     body = body.removeprefix(BOM_UTF8)
     keys_count = members_count(body)
@@ -66,7 +73,7 @@ def parse_pairs(body: bytes) -> Set | SetMany | None:
         raise bad_body(_what_is_wrong(body, error)) from error
     if not pairs:
         return None
-    if len(pairs) > limits.SET_KEYS_COUNT:  # The estimate misses keys with whitespace before the colon.
+    if len(pairs) > limits.SET_KEYS_COUNT:  # `members_count` misses keys with whitespace before the colon.
         raise _too_many_keys(len(pairs))
     encoded = []
     for key, value in pairs.items():
@@ -83,7 +90,7 @@ def parse_join(body: bytes) -> Join:
 
 
 def decoded(decoder: msgspec.json.Decoder[T], body: bytes, expected: str) -> T:
-    """Decode a JSON body. Raise Problem, which contains the description `expected`, for an invalid body."""
+    """Decode a JSON body. If it is invalid, raise a Problem whose message includes `expected`, a description of a valid body."""
     body = body.removeprefix(BOM_UTF8)
     try:
         document = decoder.decode(body)
@@ -105,7 +112,7 @@ def _bad_key(key: str) -> Problem:
 
 
 def _what_is_wrong(body: bytes, error: Exception) -> str:
-    """Return an error text with the first key whose value is not a string."""
+    """Return the error message for an invalid body of key-value pairs. It names the first key with a non-string value, if any."""
     expected = 'the body must be a JSON object with string values, like {"key":"value"}'
     if isinstance(error, msgspec.ValidationError):
         try:
@@ -122,7 +129,8 @@ def _what_is_wrong(body: bytes, error: Exception) -> str:
 def _reason(body: bytes, error: Exception) -> str:
     if isinstance(error, RecursionError):
         return "it is nested too deeply"
-    # Releases of msgspec raise different exceptions for invalid UTF-8, so check the bytes instead.
+    # Detect encoding errors from the body itself, because different msgspec releases raise different exceptions for invalid
+    # UTF-8.
     if body.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
         return "it is UTF-16; save it as UTF-8"
     if not _is_utf8(body):
@@ -148,7 +156,7 @@ def bad_body(detail: str) -> Problem:
 
 # --- records as JSON --------------------------------------------------------------------------------
 #
-# Keys and values are strings if they are valid UTF-8. Otherwise they are base64 in a member with the suffix _base64.
+# A key or value is a JSON string if it is valid UTF-8. Otherwise it is base64-encoded, in `key_base64` or `value_base64`.
 _JSON = headers_of(JSON)
 encode: Final = msgspec.json.Encoder().encode
 
@@ -189,7 +197,7 @@ def record_document(key: bytes, record: Record, has_value: bool = True) -> Recor
 
 
 def fill(document: RecordDocument, record: Record, has_value: bool = True) -> None:
-    """Set the members of a document, except the key, from a record."""
+    """Copy the fields of `record` into `document`. The document's key is left unchanged."""
     if has_value:
         document.value, document.value_base64 = split(record.value)
     document.create_revision = record.create_revision
@@ -199,7 +207,11 @@ def fill(document: RecordDocument, record: Record, has_value: bool = True) -> No
 
 
 def record_documents(pairs: Iterable[tuple[bytes, Record]], has_values: bool = True) -> Steps[list[RecordDocument]]:
-    """Render many records in steps. The result can only be encoded: its items are encoded groups of records."""
+    """Encode many records as JSON, in steps between which the event loop can run.
+
+    Despite its declared type, the resulting list contains `msgspec.Raw` chunks, each with several encoded records. So the list is
+    only good for passing to the JSON encoder.
+    """
     encoded: list[Any] = []
     step: list[RecordDocument] = []
     size_bytes = 0
@@ -218,7 +230,11 @@ def record_documents(pairs: Iterable[tuple[bytes, Record]], has_values: bool = T
 
 
 def encoded_items(items: Iterable[T]) -> Steps[list[T]]:
-    """Encode many items in steps. They must be as short as a key. The result can only be encoded, as in `record_documents`."""
+    """Encode many items as JSON, in steps between which the event loop can run.
+
+    Each item must be about as small as a key, because a step is limited only by its number of items. The resulting list contains
+    `msgspec.Raw` chunks, so it is only good for passing to the JSON encoder.
+    """
     encoded: list[Any] = []
     remaining = iter(items)
     while step := list(islice(remaining, STEP_RECORDS_COUNT)):
@@ -228,7 +244,7 @@ def encoded_items(items: Iterable[T]) -> Steps[list[T]]:
 
 
 def pair_document(pair: KeyValue | None) -> RecordDocument | None:
-    """Return a key and its record as a JSON document, or None."""
+    """Return a key and its record as a JSON document, or None if `pair` is None."""
     return None if pair is None else record_document(pair.key, pair.record)
 
 

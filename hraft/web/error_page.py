@@ -1,4 +1,4 @@
-"""The page that a browser shows if the dashboard is refused, for example after a wrong password."""
+"""The HTML page that a browser shows if its request for the dashboard is refused, for example after a wrong password."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Final
 from hraft.http.messages import REASONS, Request, Response, header, headers_of
 from hraft.http.problems import Problem
 
-#: The files of the dashboard need a login, so the page has its own style.
+#: The page uses inline styles, because the dashboard's style sheet cannot be loaded without a login.
 _PAGE: Final = """<!doctype html>
 <html lang="en">
 <meta charset="utf-8">
@@ -26,12 +26,12 @@ _CSP: Final = b"default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; 
 
 
 def is_opening_dashboard(request: Request) -> bool:
-    """Return whether a browser asks for the dashboard. Programs get problem documents."""
+    """Return whether a browser is requesting the dashboard. Only such requests get errors as HTML instead of JSON."""
     return request.path == b"/" and request.method == b"GET" and b"text/html" in (request.header(b"accept") or b"")
 
 
 def error_page(problem: Problem) -> Response:
-    """Return the problem as a page, with the same status and headers."""
+    """Return an HTML page that describes `problem`, with the problem's status and headers."""
     title, detail, action = REASONS.get(problem.status, "Error"), problem.detail[:1].upper() + problem.detail[1:], "Try again"
     if problem.status == 401:
         title, detail, action = "Not logged in", "The dashboard needs the name and password of a user of this cluster", "Log in"

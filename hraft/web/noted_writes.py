@@ -1,4 +1,7 @@
-"""Finds out which keys a request changes, for the access log. All doors make plans, so this is the same for each of them."""
+"""Records which keys a request changes, for the access log.
+
+All APIs of a node express their requests as plans (`hraft.web.plans`), so this module works for each of them.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +38,7 @@ T = TypeVar("T")
 
 
 class KeyChange(NamedTuple):
-    """A change of one key, or with an `end` of the keys in `[key, end)`."""
+    """A change of the single key `key`, or of the range `[key, end)` if `end` is set."""
 
     kind: Literal["put", "delete"]
     key: bytes
@@ -43,43 +46,48 @@ class KeyChange(NamedTuple):
 
 
 class NotedWrite(NamedTuple):
-    """Without a revision, the outcome is unknown, and `changes` are all that the command can make."""
+    """The revision of a write, and the keys that it changed.
+
+    If `revision` is None, the outcome of the write is unknown, and `changes` lists every change that the command could have made.
+    """
 
     revision: int | None
     changes: list[KeyChange]
 
 
 class NotingExecutor(Executor):
-    """Carries out the plan of one request, and notes its user and its writes."""
+    """An executor for a single request, which records the request's user and writes for the access log."""
 
     def __init__(self, node: NodeService, scheduler: Scheduler, handler: Handler) -> None:
         super().__init__(node, scheduler)
         self._handler = handler
         self.user = ""
-        #: By the id of the command: a write that is not redirected after all is executed as a second plan.
+        #: The recorded writes, keyed by `id(command)` so that each command is recorded only once. A command passes through
+        #: `execute` twice if its plan asks for a redirect but this node turns out to be the leader.
         self._writes: dict[int, NotedWrite] = {}
         self._calls: list[Call[Any]] = []
 
     @property
     def writes(self) -> list[NotedWrite]:
-        """The writes that have changed keys, or may have."""
+        """The writes that have changed keys, and those whose outcome is unknown."""
         puts = [NotedWrite(at, [KeyChange("put", key)]) for call in self._calls for key, at in (call.puts or {}).items()]
         return [*self._writes.values(), *puts]
 
     def plan_of(self, request: Request) -> Plan[Any]:
-        """Use this in place of the handler."""
+        """Wrap the handler: record the user, and return a plan that runs the handler's plan through this executor."""
         self.user, plan = request.user, self._handler(request)
         return plan if is_local(plan) else Call(lambda _: self.execute(plan), tuple(uses(plan)))
 
     def execute(self, plan: Plan[T]) -> T | Deferred[T]:
-        """Execute a plan, and note its outcome if it is a write."""
+        """Execute a plan, and record its outcome if it is a write."""
         if isinstance(plan, Call):
             self._calls.append(plan)
         if not isinstance(plan, Write):
             return super().execute(plan)
         write: Write[T] = plan
         command = write.command.command if isinstance(write.command, Once) else write.command
-        # The result does not have the keys of a lease, and afterwards they are gone.
+        # If the command revokes a lease, look up the lease's keys now. The result does not list them, and they are gone after the
+        # command is applied.
         store = cast(KeyValueStore, self._node.state_machine)
         lease = store.lease(command.lease) if isinstance(command, RevokeLease) else None
         leased = [] if lease is None else list(lease.keys)

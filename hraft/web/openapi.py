@@ -1,4 +1,7 @@
-"""/v1/openapi.json: the API in OpenAPI 3.1, generated from the declarations that also parse and check requests."""
+"""Serves /v1/openapi.json, the description of the HTTP API in OpenAPI 3.1.
+
+The document is generated from the same declarations that parse and check requests.
+"""
 
 from __future__ import annotations
 
@@ -59,13 +62,16 @@ _STATUS_OF: Final = {
 }
 
 
-#: Path prefixes that are described; not the API of hraftd, the metrics and the dashboard.
+#: The document describes only paths with these prefixes. This excludes the hraftd API, the metrics and the dashboard.
 _DESCRIBED: Final = ("/v1/", "/livez", "/readyz")
 _LOGINS: Final = {"password": {"type": "http", "scheme": "basic"}, "token": {"type": "http", "scheme": "bearer"}}
 
 
 class ProblemDocument(msgspec.Struct, kw_only=True):
-    """An error (RFC 9457). `code` is for programs; `outcome` tells whether a write was done."""
+    """An error response (RFC 9457).
+
+    `code` is a machine-readable name of the error. `outcome` tells whether a write was executed.
+    """
 
     type: str
     title: str
@@ -76,7 +82,7 @@ class ProblemDocument(msgspec.Struct, kw_only=True):
 
 
 class OpenApi:
-    """Serves the OpenAPI document of the routes that `routes` returns. The first request generates it."""
+    """Serves the OpenAPI document for the routes that the callable `routes` returns. The first request generates the document."""
 
     app = Klein()
 
@@ -110,13 +116,13 @@ def description(routes: Iterable[Route]) -> dict[str, Any]:
         "info": {"title": "hraft", "version": __version__, "description": "A replicated key-value store. See docs/http-api.md."},
         "paths": paths,
         "components": {"schemas": components, "securitySchemes": _LOGINS},
-        # The empty object: no credentials, if authentication is off.
+        # The empty object allows requests without credentials, which work if authentication is off.
         "security": [*({name: []} for name in _LOGINS), {}],
     }
 
 
 def _with_members(types: Iterable[Any]) -> set[Any]:
-    """Return these types of responses and the types of their members."""
+    """Return all Struct types that occur in `types`, including those nested in fields at any depth."""
     found: set[Any] = set()
     waiting = list(types)
     while waiting:
@@ -130,7 +136,7 @@ def _with_members(types: Iterable[Any]) -> set[Any]:
 
 
 def _always_there(type_: Any) -> list[str]:
-    """Return the members that are always present: all except those that may be UNSET."""
+    """Return the JSON names of the fields that a Struct always encodes, which are all fields that cannot be UNSET."""
     hints = get_type_hints(type_)
     fields = msgspec.structs.fields(type_)
     return [field.encode_name for field in fields if msgspec.UnsetType not in get_args(hints[field.name])]
@@ -162,7 +168,7 @@ def _operation(route: Route) -> dict[str, Any]:
 
 
 def _problem_statuses(route: Route, is_write: bool) -> list[int]:
-    """Return the error statuses of a route: the general ones and those of its own problems."""
+    """Return the HTTP error statuses that a route can return: the general ones, and those of its endpoint's `problems`."""
     found = {400, 401, 403, 408, 413, 429, 500, 503, *(_STATUS_OF[code] for code in route.endpoint.problems)}
     if is_write:
         found |= {409, 421, 422}

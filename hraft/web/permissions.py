@@ -1,9 +1,12 @@
-"""What an endpoint requires of its user. Every `Endpoint` has a Permission; without it, the endpoint refuses all users.
+"""The permissions that endpoints require, and the functions that check them.
+
+Each `Endpoint` declares the role that it requires. An endpoint that declares none refuses all users.
 
     @Endpoint(READER, ...)    users who may read
     @Endpoint(ADMIN, ...)     administrators
 
-Which keys, leases and sessions a request uses is part of its plan (`hraft.web.plans`). They are checked before it is carried out.
+In addition, the plan of a request (`hraft.web.plans`) lists the keys, leases and sessions that the request uses. The user's
+access to them is checked before the plan is executed.
 """
 
 from __future__ import annotations
@@ -44,9 +47,10 @@ from hraft.kv.users import Access, User
 class Permission(Enum):
     """The role that an endpoint requires."""
 
-    #: Public, without credentials and from any web page, for orchestrators. The response must not contain confidential data.
+    #: Needs no credentials, and accepts requests from any web page. Meant for orchestrators such as Kubernetes. The response must
+    #: not contain confidential data.
     OPEN = "no authentication"
-    #: Also for clients that have not logged in, but not for foreign web pages.
+    #: Needs no credentials, but refuses requests from web pages of other origins.
     BEFORE_LOGIN = "no authentication, from own pages only"
     READER = "any user"
     WRITER = "a user whose role is write or admin"
@@ -64,7 +68,10 @@ UNDECLARED: Final = Permission.UNDECLARED
 
 
 class Keys(msgspec.Struct, frozen=True, gc=False):
-    """The key `start`, or all keys in [start, end), with the access that is required. For `end` see `hraft.kv.commands`."""
+    """The keys that a request reads or writes: the range [start, end), or only the key `start` if `end` is None.
+
+    `hraft.kv.commands` describes the special values of `end`.
+    """
 
     start: bytes
     end: bytes | None = None
@@ -72,10 +79,12 @@ class Keys(msgspec.Struct, frozen=True, gc=False):
 
 
 class OfLease(msgspec.Struct, frozen=True, gc=False):
-    """A lease that is read, renewed, revoked or attached to a key. Requires its owner, or a user with access to all keys.
+    """A lease that a request reads, renews, revokes or attaches to a key.
 
-    `shows_keys`: the response contains the keys of the lease, so the user must be allowed to read them. Another user with access
-    to all keys may have attached some of them.
+    The user must own the lease, or have access to all keys.
+
+    `shows_keys` means that the response lists the keys attached to the lease. The user must then be allowed to read each of these
+    keys. Owning the lease is not enough, because another user with access to all keys may have attached some of them.
     """
 
     lease: int
@@ -83,18 +92,18 @@ class OfLease(msgspec.Struct, frozen=True, gc=False):
 
 
 class OfClient(msgspec.Struct, frozen=True, gc=False):
-    """A client session that the request uses. Requires its owner."""
+    """A client session that a request uses. The user must own the session."""
 
     client: int
 
 
 Touch: TypeAlias = Keys | OfLease | OfClient
-#: For responses that show all keys, or something of all users.
+#: Requires read access to all keys. Used for responses that reveal all keys, or data that belongs to other users.
 ALL_KEYS: Final = (Keys(b"", TO_THE_LAST),)
 
 
 def touches_of(command: Command) -> Iterator[Touch]:
-    """Return the keys, leases and sessions that a command uses. For some commands, only the role matters."""
+    """Yield the keys, leases and sessions that a command uses. Yields nothing for a command that only requires a role."""
     if isinstance(command, Transaction):
         yield from _touches_of(command)
     elif isinstance(command, Set | Delete):
@@ -114,9 +123,10 @@ def touches_of(command: Command) -> Iterator[Touch]:
 
 
 def _touches_of(operation: Operation) -> Iterator[Touch]:
-    """Return what an operation uses. A transaction uses what its comparisons read, and what both branches use.
+    """Yield the keys and leases that an operation uses.
 
-    The branch that is not taken is checked, too: otherwise, a refusal would reveal the result of the comparisons.
+    For a transaction, these are the keys in its comparisons and everything in both of its branches. Both branches are included
+    because otherwise a permission error would reveal which branch was taken, and so the result of the comparisons.
     """
     if isinstance(operation, Put):
         yield Keys(operation.key, None, "write")
@@ -160,16 +170,19 @@ def check_lease(lease: int, owner: str, user: User) -> None:
 
 
 def check_client(client: int, owner: str, user: User) -> None:
-    """Raise Problem (403) unless the user owns this client session. Sessions from before authentication have no owner."""
+    """Raise Problem (403) unless the user owns this client session.
+
+    A session that was opened before authentication was enabled has no owner. Any user with access to all keys may use it.
+    """
     if owner != user.name and not (owner == "" and user.rules is None):
         raise forbidden(f"permission denied: client {client} belongs to another user; create a session with POST /v1/sessions")
 
 
 def check_is_over(touch: Touch, index: int) -> None:
-    """Raise LeaseNotFound or Problem (409) for a lease or session that may be created after this log index.
+    """Raise LeaseNotFound or Problem (409) if the id of a lease or session is greater than the log index `index`.
 
-    An id is the index of the entry that creates the lease or session. So a client can guess a future id, which would belong to
-    another user by the time the request is carried out.
+    The id of a lease or session is the index of the log entry that creates it, so a client can guess a future id. By the time the
+    request is executed, that id could belong to another user. A lower id that is unknown has expired, and needs no protection.
     """
     if isinstance(touch, OfLease) and touch.lease > index:
         raise LeaseNotFound(f"lease {touch.lease} does not exist yet")

@@ -1,12 +1,15 @@
-"""What a request asks for, as a value, and `Executor`, which carries it out.
+"""Plans, which describe the work that a request asks for, and `Executor`, which executes them.
+
+A handler does not access the store itself. It only parses the request, and returns one of these values:
 
     handler(request) --> Read(touches, answer)     read the store once it is fresh enough, and return answer(store)
                      --> Write(command, answer)    commit the command, and return answer(result)
-                     --> Call(ask, touches)        return what ask(node) returns, for everything else
-                     --> Then(plan, answer)        carry out another plan first, and return answer(its result)
-                     --> Response                  nothing is left to do
+                     --> Call(ask, touches)        return ask(node); used for all other work
+                     --> Then(plan, answer)        execute another plan first, and return answer(its result)
+                     --> Response                  a finished response, which needs no further work
 
-So a handler only parses a request. Nothing happens before the user's access to everything in `touches` was checked.
+The `touches` of a plan are the keys, leases and sessions that it uses. The user's access to all of them is checked before the
+plan is executed.
 """
 
 from __future__ import annotations
@@ -37,8 +40,12 @@ from hraft.web.permissions import Touch, touches_of
 
 T = TypeVar("T")
 
-#: What the client gets, the steps that render it if it may be large, or the next plan. That one is not checked again: the first
-#: plan's `touches` must include what it uses.
+#: What the `answer` callback of a plan may return:
+#:
+#: - the final result for the client;
+#: - a generator that renders the result in steps, if the result may be large;
+#: - a follow-up plan. Permissions are not checked again for it, so the `touches` of the first plan must include everything that
+#:   the follow-up plan uses.
 Answer: TypeAlias = "T | Steps[T] | Plan[T]"
 
 
@@ -46,10 +53,11 @@ Answer: TypeAlias = "T | Steps[T] | Plan[T]"
 
 
 class Freshness(msgspec.Struct, frozen=True):
-    """How recent the data of a read must be. Without a `level`, a node answers from its own data, whatever its age.
+    """How recent the data of a read must be.
 
-    Such a read is refused if the node's data is older than `max_lag_ms` or before `min_revision`. With `shows_age`, the response
-    contains its age.
+    If `level` is None, the read is a stale read: the node responds from its local data without contacting the leader. A stale
+    read is refused if the local data is older than `max_lag_ms`, or if its revision is below `min_revision`. With `shows_age`,
+    the response reports the age of the data in a header.
     """
 
     level: ReadLevel | None = ReadLevel.LINEARIZABLE
@@ -63,7 +71,7 @@ LOCAL: Final = Freshness(None)
 
 
 class Read(msgspec.Struct, Generic[T], frozen=True):
-    """Read the store."""
+    """A plan that waits until the local store satisfies `freshness`, and then calls `answer` with the store."""
 
     touches: tuple[Touch, ...]
     answer: Callable[[KeyValueStore], Answer[T]]
@@ -71,11 +79,16 @@ class Read(msgspec.Struct, Generic[T], frozen=True):
 
 
 class Write(msgspec.Struct, Generic[T], frozen=True):
-    """Commit a command. If the store rejects it, the request fails, and `answer` is not called.
+    """A plan that commits a command, and then calls `answer` with the result.
 
-    On a follower, the command is forwarded to the leader. If `location` is set, the client is redirected to this path there; if
-    `is_forwarded` is false, it gets the error 421. With `waits_until_applied`, a follower responds only after it has applied the
-    command itself: see `submit_and_apply`.
+    If the store rejects the command, the request fails and `answer` is not called.
+
+    By default, a follower forwards the command to the leader. Three fields change what a follower does:
+
+    - If `location` is set, the follower redirects the client to that path on the leader.
+    - If `is_forwarded` is false, the follower responds with the error 421.
+    - If `waits_until_applied` is true, the follower forwards the command, but responds only after it has applied the command
+      locally. See `submit_and_apply`.
     """
 
     command: Command
@@ -86,28 +99,29 @@ class Write(msgspec.Struct, Generic[T], frozen=True):
 
     @property
     def touches(self) -> Iterable[Touch]:
-        """What the command uses."""
+        """The keys, leases and sessions that the command uses."""
         return touches_of(self.command)
 
 
 class Call(msgspec.Struct, Generic[T], frozen=True):
-    """Ask the node for something else, such as its status or a new member."""
+    """A plan that calls `ask` with the node, for work other than a read or write, such as adding a member or getting a status."""
 
     ask: Callable[[NodeService], Answer[T] | Awaitable[Answer[T]]]
     touches: tuple[Touch, ...] = ()
-    #: For the access log: the keys that `ask` puts by itself, with their revisions once it knows them.
+    #: The keys that `ask` writes directly, without a `Write` plan, so that the access log can list them. Each key maps to the
+    #: revision of its write, or to None while that revision is unknown.
     puts: dict[bytes, int | None] | None = None
 
 
 class Then(msgspec.Struct, Generic[T], frozen=True):
-    """Carry out a plan, and return `answer` of its result."""
+    """A plan that executes another plan, and then calls `answer` with that plan's result."""
 
     plan: Plan[Any]
     answer: Callable[[Any], Answer[T]]
 
     @property
     def touches(self) -> Iterable[Touch]:
-        """What the first plan uses."""
+        """The keys, leases and sessions that the inner plan uses."""
         return uses(self.plan)
 
 
@@ -115,12 +129,12 @@ Plan: TypeAlias = Read[T] | Write[T] | Call[T] | Then[T] | T
 
 
 def uses(plan: Plan[Any]) -> Iterable[Touch]:
-    """Return what the user must have access to."""
+    """Return the keys, leases and sessions that the user must have access to for this plan."""
     return plan.touches if isinstance(plan, Read | Write | Call | Then) else ()
 
 
 def is_local(plan: Plan[Any]) -> bool:
-    """Return whether a plan certainly changes nothing, and reads only what this node has now."""
+    """Return whether a plan is certain to write nothing, and to read only local data without contacting the leader."""
     if isinstance(plan, Then):
         return is_local(plan.plan)
     return plan.freshness.level is None if isinstance(plan, Read) else not isinstance(plan, Write | Call)
@@ -146,8 +160,8 @@ _KEY = re.compile(rb"([1-9][0-9]{0,17})/([1-9][0-9]{0,17})")
 
 
 def freshness(query: Query) -> Freshness:
-    """Return the freshness that the parameters in FRESHNESS ask for. Raises Problem."""
-    if not query:  # The most common read.
+    """Return the freshness requested by `level`, `max_lag` and `min_revision`. Raises Problem if they are invalid."""
+    if not query:  # Fast path: most reads have no parameters.
         return LINEARIZABLE
     level, max_lag_ms, min_revision = LEVEL.of(query), MAX_LAG.of(query), MIN_REVISION.of(query)
     if level == "stale":
@@ -159,14 +173,17 @@ def freshness(query: Query) -> Freshness:
 
 
 def location(request: Request, query: Query) -> bytes | None:
-    """Return where to redirect the client of a write with the parameter REDIRECT, or None without it."""
+    """Return the path and query to which a follower redirects this write, or None if the client did not pass `redirect`."""
     if not REDIRECT.of(query):
         return None
     return request.path + b"?" + request.query
 
 
 def once(request: Request, command: Simple) -> Command:
-    """Add the client id and serial of the Idempotency-Key header, if there is one. Raises Problem."""
+    """Wrap `command` in `Once` if the request has an Idempotency-Key header, so that a retry is not executed again.
+
+    The header contains a client id and a serial number. Raises Problem if the header is malformed.
+    """
     key = request.header(IDEMPOTENCY_KEY) if request.headers else None
     if key is None:
         return command
@@ -179,21 +196,22 @@ def once(request: Request, command: Simple) -> Command:
     return Once(client, serial, command)
 
 
-# --- carrying out -----------------------------------------------------------------------------------
+# --- executing plans --------------------------------------------------------------------------------
 
 AGE: Final = b"X-Hraft-Age-Ms"
 
 
 def age_ms(node: NodeService) -> int | None:
-    """Return how old the data of a node may be in milliseconds, rounded up; None if it never had contact with a leader."""
+    """Return an upper bound on the age of the node's data in milliseconds, or None if it never had contact with a leader."""
     age_seconds = node.age_seconds()
     return None if age_seconds is None else int(age_seconds * 1000) + 1
 
 
 def check_caught_up(node: NodeService) -> None:
-    """Raise Problem if this node has not caught up since its start.
+    """Raise Problem if this node has not caught up with the cluster since it started.
 
-    Until then, keys that it had before may be missing. A stale read may return old values, but must not miss keys.
+    Until the node has caught up, its store may lack keys that it had before the restart. A stale read may return old values, but
+    must not miss keys.
     """
     if not node.has_caught_up:
         raise retry_later(
@@ -204,7 +222,10 @@ def check_caught_up(node: NodeService) -> None:
 
 
 async def until_applied(node: NodeService, index: int) -> None:
-    """Wait until this node has applied a committed entry. Raise OutcomeUnknown if it cannot, in at most the time of a read."""
+    """Wait until this node has applied the committed entry at `index`.
+
+    Raises OutcomeUnknown if that fails, at the latest after the read timeout.
+    """
     try:
         await node.when_applied(index)
     except HraftError as error:
@@ -223,21 +244,21 @@ def submit_and_apply(node: NodeService, line: bytes) -> Deferred[Applied]:
 
 
 class Executor:
-    """Carries out the plans of one node, and decides when their responses are rendered."""
+    """Executes plans on one node, and schedules the rendering of large responses."""
 
     def __init__(self, node: NodeService, scheduler: Scheduler) -> None:
         self._node = node
         self._scheduler = scheduler
 
     def execute(self, plan: Plan[T]) -> T | Deferred[T]:
-        """Return what the client gets. Raises or fails with Problem and the errors of `hraft.errors`."""
+        """Execute a plan, and return its result for the client. Raises or fails with Problem or an error from `hraft.errors`."""
         node = self._node
-        # Faster than isinstance, which takes a microsecond for four other types.
+        # Compare types with `is` for speed: four `isinstance` checks that do not match take a microsecond.
         if type(plan) is Read:
             wanted = plan.freshness
             if wanted.level is not None:
                 return node.confirm_read(wanted.level).addCallback(self._read, plan)
-            # The fastest read needs no further checks.
+            # Fast path: on a node that has caught up, a LOCAL read needs none of the checks in `_read_here`.
             return self._read(None, plan) if wanted is LOCAL and node.has_caught_up else self._read_here(plan)
         if type(plan) is Write:
             if plan.location is not None or not plan.is_forwarded:
@@ -268,7 +289,8 @@ class Executor:
     # --- reads -----------------------------------------------------------------------------------
 
     def _read(self, _: object, plan: Read[T]) -> T | Deferred[T]:
-        answer = plan.answer(self._node.state_machine)  # type: ignore[arg-type]  # It is a KeyValueStore if there are reads.
+        # The state machine is a KeyValueStore on every node whose handlers read keys.
+        answer = plan.answer(self._node.state_machine)  # type: ignore[arg-type]
         return answer if isinstance(answer, Response) else self._rendered(answer)
 
     def _read_here(self, plan: Read[T]) -> T | Deferred[T]:
@@ -278,7 +300,8 @@ class Executor:
         if not wanted.shows_age:
             return self._read(None, plan)
         found_ms, revision = age_ms(self._node), cast(KeyValueStore, self._node.state_machine).revision
-        # Clients that switch nodes pass the last revision that they have seen, for monotonic reads (6.4.1, R12).
+        # A client that switches nodes passes the last revision that it has seen as `min_revision`, so that it never sees older
+        # data than before (monotonic reads, Section 6.4.1).
         if wanted.min_revision is not None and revision < wanted.min_revision:
             detail = f"this node is at revision {revision}, before min_revision={wanted.min_revision}"
             raise retry_later("too_stale", detail, revision=revision, age_ms=found_ms)
@@ -289,7 +312,7 @@ class Executor:
         age = "unknown" if found_ms is None else str(found_ms)
         try:
             answer = self._read(None, plan)
-        except Problem as problem:  # A missing key is stale information, too.
+        except Problem as problem:  # Errors such as "key not found" are also based on stale data, so report the age.
             problem.headers[AGE] = age
             raise
         return _with(answer, varying=(AGE, age.encode()))
@@ -297,19 +320,23 @@ class Executor:
     # --- writes ----------------------------------------------------------------------------------
 
     def _write_here(self, plan: Write[T]) -> T | Deferred[T]:
-        """Commit a command if this node leads. Otherwise the client is told where the leader is."""
+        """Commit a command if this node is the leader. On a follower, refer the client to the leader instead of forwarding."""
         node = self._node
         if plan.location is None:
             line = encode_command(plan.command, node.feature_level)
             return node.propose(line).addErrback(self._not_leader, line).addCallback(self._written, plan)
         if not node.can_reach_leader:
-            # Otherwise the client would be sent to a leader that has died.
+            # Wait for a reachable leader, so that the client is not redirected to a leader that has died.
             return node.find_leader().addCallback(lambda _: self._write_here(plan))
         redirection: Any = self._redirection(plan.location)
         return self.execute(msgspec.structs.replace(plan, location=None)) if redirection is None else redirection
 
     def _not_leader(self, failure: Failure, line: bytes) -> Deferred[Applied]:
-        """Wait for the next leader before the client is sent to one that has died. This node may be the next one."""
+        """Handle NotLeader after proposing the command `line`.
+
+        If the leader is reachable, re-raise the error, which refers the client to that leader. Otherwise the leader may have
+        died, so wait for a new leader and propose again, because this node may be the new leader.
+        """
         failure.trap(NotLeader)
         if self._node.can_reach_leader:
             failure.raiseException()
@@ -326,7 +353,7 @@ class Executor:
 
     def _written(self, applied: Applied, plan: Write[T]) -> T | Deferred[T]:
         result = result_of(applied.result)
-        if not isinstance(result, Written):  # The most common result, so the others are checked later.
+        if not isinstance(result, Written):  # Fast path: `Written` is the most common result, and needs no more checks.
             if isinstance(result, NotDone | Refused):
                 raise result.error()
             if isinstance(result, LeaseEnded) and result.remaining_count:
@@ -341,10 +368,14 @@ class Executor:
         return _with(answer, header(b"X-Hraft-Served-By", applied.forwarded_to))
 
     async def _delete_remaining_keys(self, ended: LeaseEnded, waits_until_applied: bool) -> LeaseEnded:
-        """Wait until all keys of a large lease are deleted, and return the last revision. Each entry deletes a slice of them."""
+        """Delete the remaining keys of a lease that has ended, and return a result with the revision of the last deletion.
+
+        One log entry deletes only a limited number of keys, so a lease with many keys needs several entries.
+        """
         node, revision = self._node, ended.revision
         line = encode_command(ExpireLeases(()), node.feature_level)
-        with suppress(HraftError):  # The lease has already ended, and the leader deletes the remaining keys in any case.
+        # Ignore errors: the lease has already ended, and the leader deletes the remaining keys in any case.
+        with suppress(HraftError):
             for _ in range(0, ended.remaining_count, limits.LEASE_SLICE_KEYS_COUNT):
                 applied = await (submit_and_apply(node, line) if waits_until_applied else node.submit(line))
                 result = result_of(applied.result)
@@ -354,7 +385,10 @@ class Executor:
 
 
 def _with(answer: T | Deferred[T], *headers: Header, varying: Header | None = None) -> T | Deferred[T]:
-    """Add headers to a response that may not be complete yet. Answers of other protocols have none."""
+    """Add headers to a response, or to the result of a Deferred.
+
+    A result that is not a `Response` belongs to a protocol without such headers, and is returned unchanged.
+    """
     if isinstance(answer, Deferred):
         return answer.addCallback(_with, *headers, varying=varying)
     if not isinstance(answer, Response):

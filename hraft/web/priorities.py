@@ -1,4 +1,7 @@
-"""The requests that come first on a busy or full node. `hraft.http.admission` has the rules."""
+"""Patterns of the requests that have priority when a node is busy or at its connection limit.
+
+`hraft.http.admission` implements the rules that use these patterns.
+"""
 
 from __future__ import annotations
 
@@ -6,20 +9,23 @@ from typing import Final
 
 from hraft.http.admission import Patterns
 
-#: The probes of clients have this header, and are meant to be refused by a full node.
+#: A lookahead that excludes requests with the header `Priority: u=7`. The Python client sets this header on the health checks
+#: with which it probes a slow node. A node at its connection limit must refuse these probes, as it refuses the client's other
+#: requests.
 NOT_A_PROBE: Final = rb"(?!(?is:.{0,1000}\npriority: u=7))"
 
 PATTERNS: Final = Patterns(
     renewals=(
-        # The renewal or the end of a lease, and a batch of renewals.
+        # Matches a request that renews or revokes a lease, and a batch of renewals, which has `Priority: u=0`.
         rb"(?:POST|DELETE) /v1/(?:leases/\d|batch (?is:.{0,1000}\npriority: u=0))",
     ),
     guests=(
-        # A full node must not be restarted for being full, or vanish from the monitoring.
+        # Health checks and monitoring are served even at the connection limit. Otherwise a node at its limit would be restarted,
+        # or would vanish from the monitoring.
         rb"(?:GET|HEAD) /(?:livez|readyz|metrics|v1/status|v1/cluster)[ ?/]" + NOT_A_PROBE,
-        # Other nodes ask this to decide between two clusters.
+        # Other nodes poll this endpoint to detect and resolve a split brain.
         rb"(?:GET|HEAD) /v1/discovery[ ?]",
-        # An admin must be able to remove the user who has filled the node.
+        # An admin must be able to remove a user who has used up all connections of the node.
         rb"[A-Z]{3,6} /v1/users?[ ?/]",
     ),
     served_paths=(b"/v1/", b"/key"),

@@ -26,11 +26,11 @@ _JOINING = "this node has not joined its cluster yet; it keeps trying"
 
 
 class Discovery(Protocol):
-    """Finds the nodes that start a cluster together with this one."""
+    """Finds the other nodes with which this node starts a new cluster (--bootstrap-expect)."""
 
-    #: What this node waits for.
+    #: A message that explains what this node is waiting for before it can start the cluster.
     reason: str
-    #: The cluster exists already, so `reason` does not apply.
+    #: True if discovery has found an existing cluster. The node then joins that cluster, and `reason` does not apply.
     has_found_cluster: bool
 
     def reply(self) -> msgspec.Struct:
@@ -38,25 +38,28 @@ class Discovery(Protocol):
 
 
 class StartupApi:
-    """The HTTP API until the node has found its cluster: it is alive, but not ready. The dashboard shows the reason."""
+    """The HTTP API that a node serves until it has found its cluster.
+
+    /livez succeeds and /readyz fails. The dashboard shows what the node is waiting for.
+    """
 
     app = new_app()
-    #: The cluster is not known yet.
+    #: The cluster fingerprint for the X-Hraft-Cluster header. It is empty, because the node has no cluster yet.
     cluster = b""
     http2: Application | None = None
     streaming: Sequence[Streaming] = ()
-    #: Set with --bootstrap-expect.
+    #: Set only if the node was started with --bootstrap-expect.
     discovery: Discovery | None = None
-    #: Protects the dashboard. Set when the service starts.
+    #: Authenticates requests for the dashboard. Set when the service starts.
     guard: Guard | None = None
 
     def __init__(self, join_answers: Mapping[str, str]) -> None:
-        """`join_answers`: the last response of each node at --join."""
+        """`join_answers` maps each address in --join to the last response from that address."""
         self._join_answers = join_answers
         self.resource = ApiResource(self.app)
 
     def check_head(self, request: Request, body_bytes: int | None) -> None:
-        """Accept all bodies. Nothing here reads them."""
+        """Accept any request before its body arrives. No endpoint of this class reads a body."""
 
     @app.route("/livez")
     @app.route("/livez/<path:check>")
@@ -66,7 +69,7 @@ class StartupApi:
     @app.route("/readyz")
     @app.route("/readyz/<path:check>")
     def readyz(self, request: Any, check: bytes = b"") -> Any:
-        """The parameters that select or exclude checks do not matter: without a cluster the node is not ready."""
+        """Report that the node is not ready, because it has no cluster. Parameters that select or exclude checks are ignored."""
         return health_response(b"/readyz", (Check("member", False, _JOINING),), True)
 
     @app.route("/v1/discovery")
@@ -83,18 +86,19 @@ class StartupApi:
         return retry_later("joining", _JOINING, outcome=NOT_DONE, error=ETCD_ERROR).response(request.method)
 
     def _dashboard(self, request: Request) -> Response:
-        """Answer a request of the dashboard with a file, or with whom this node is contacting."""
+        """Return a static file of the dashboard, or for /v1/status an error that lists the nodes being contacted."""
         if request.path in FILES:
             return dashboard_file(request)
         return retry_later("joining", self._reason(), join_answers=self._join_answers).response(request.method)
 
     def _reason(self) -> str:
-        """Return what this node waits for."""
+        """Return a message that explains what this node is waiting for."""
         if self.discovery is None:
             return _JOINING
         if not self.discovery.has_found_cluster:
             return f"waiting to start a new cluster: {self.discovery.reason}"
-        # The other nodes without a cluster, and this one, have no reason to add.
+        # Omit addresses that only responded "not joined yet", because that does not explain the failure. These are this node
+        # itself and the other nodes that have no cluster.
         answers = "; ".join(f"{target}: {answer}" for target, answer in self._join_answers.items() if _JOINING not in answer)
         return f"this node has found the cluster at --join, but cannot join it yet: {answers}"
 
@@ -102,5 +106,5 @@ class StartupApi:
 def _refusal(error: BaseException, request: Request) -> Response:
     """Return the response to a request that the guard has rejected."""
     problem = error if isinstance(error, Problem) else problem_of(cast(HraftError, error), "", None)
-    # Otherwise, the client has disconnected.
+    # `problem` is None if the client has disconnected, so an empty response is enough.
     return Response() if problem is None else problem.response(request.method)

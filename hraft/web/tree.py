@@ -1,4 +1,7 @@
-"""Creates the HTTP API of a node from its parts. Each handler declares its permission with `hraft.web.routing.Endpoint`."""
+"""Assembles the HTTP API of a node from the classes that define its routes.
+
+Each handler declares the permission that it requires with `hraft.web.routing.Endpoint`.
+"""
 
 from __future__ import annotations
 
@@ -57,17 +60,23 @@ def node_api(
     extensions: Callable[[Hub], Sequence[Any]] = lambda hub: (),
     http2: Callable[[Api, Hub], Application | None] = lambda api, hub: None,
 ) -> Api:
-    """Return the API of a node, for `site` to serve, and tell the site which requests come first.
+    """Return the HTTP API of a node for `site` to serve, and configure which requests the site prioritizes under load.
 
-    `leases`: renews leases. None if the state machine belongs to an application; then there are no endpoints for keys.
-    `forward`: followers forward writes to /key to the leader, as they always do under /v1.
-    `backups`: returns the status of scheduled backups.
-    `join_answers`: the last response of each node at --join, for the dashboard.
-    `claim`: returns what the node tells other clusters that have it in their --join.
-    `observers`: are called for each request. The list can change at any time.
-    `extensions`: returns more parts for the store, such as the API of etcd. It gets the hub of all watches.
-    `http2`: returns what answers requests over HTTP/2, if anything. Like an extension, that can have `patterns`.
-    The other arguments are sources of /metrics.
+    - `leases` renews leases. It is None if the node runs an application's own state machine. The API then has no endpoints for
+      keys.
+    - `forward` makes followers forward writes under /key to the leader. Writes under /v1 are always forwarded.
+    - `backups` returns the status of scheduled backups.
+    - `join_answers` maps each address in --join to its last response. The dashboard shows these responses.
+    - `claim` returns the description of this node's cluster. Nodes that list this node in their --join poll that description to
+      detect a split brain.
+    - `observers` are called for each request. The list may be modified at any time.
+    - `extensions` returns further objects that define routes for the store, such as the etcd API. It receives the hub that
+      manages all watches.
+    - `http2` returns the application that serves HTTP/2 requests, or None.
+
+    An extension or the HTTP/2 application may have a `patterns` attribute, which describes its high-priority requests.
+
+    The other arguments are data sources for /metrics.
     """
     clock, counters = site.clock, HttpCounters(site.clock.seconds)
     pages_count = max(1, min(limits.EVENT_STREAMS_COUNT, site.connections_limit // 8))

@@ -1,4 +1,4 @@
-"""The status and the members of the cluster: the endpoints of hraftd (/status, /join) and those under /v1."""
+"""The endpoints for cluster status and membership: /status and /join, which are compatible with hraftd, and those under /v1."""
 
 from __future__ import annotations
 
@@ -36,26 +36,29 @@ class AddMember(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class TransferTo(msgspec.Struct, forbid_unknown_fields=True):
-    """The next leader; without `to`, the most up-to-date voter."""
+    """A request to transfer leadership to the voter `to`. If `to` is omitted, the most up-to-date voter is chosen."""
 
     to: str | None = None
 
 
 class MemberAddedDocument(msgspec.Struct):
-    """`role` is voter; or learner, if the node has not caught up or is a read replica."""
+    """The member that was added. `role` is "learner" if it has not caught up yet or is a read replica, and otherwise "voter"."""
 
     id: str
     role: str
 
 
 class MemberIdDocument(msgspec.Struct):
-    """The name, or the name and a random number if it belongs to a voter or a former member."""
+    """The id under which a node without data can join with the requested name.
+
+    The id is normally the name itself. If a voter or a former member has that name, the id is the name plus a random number.
+    """
 
     id: str
 
 
 class MemberChangedDocument(msgspec.Struct):
-    """The log entry of the change; 0 if nothing had to be changed."""
+    """The result of a membership change. `index` is the log index of the change, or 0 if nothing had to be changed."""
 
     id: str
     index: int
@@ -72,7 +75,7 @@ _transfers = msgspec.json.Decoder(TransferTo)
 
 
 class MemberApi:
-    """Changes the members and the leader. Works on any node: followers ask the leader."""
+    """The endpoints that change the membership or the leader. They work on any node, because followers forward to the leader."""
 
     app = Klein()
 
@@ -115,7 +118,8 @@ class MemberApi:
     def id_to_join(self, request: Request, node: bytes) -> Plan[Response]:
         NO_PARAMETERS.of(request)
         member = _member_in(node)
-        # The new node stores the id for good, so it must not come from a node that is behind, or is still joining itself.
+        # Do a linearizable read first, so that the id does not come from a node that lags behind or is still joining. The new
+        # node stores this id permanently.
         return Call(lambda node: Read((), lambda _: json_response(MemberIdDocument(node.id_to_join(member)))))
 
     @app.route("/v1/cluster/members/<node>/promote", methods=["POST"])
@@ -163,7 +167,7 @@ def _member_in(segment: bytes) -> str:
 
 
 class LeaderDocument(msgspec.Struct):
-    """The address of the leader; its HTTP address is null as long as it is unknown."""
+    """The id and addresses of the leader. `http_address` is null as long as it is unknown."""
 
     id: str
     raft_address: str
@@ -171,10 +175,10 @@ class LeaderDocument(msgspec.Struct):
 
 
 class MemberDocument(LeaderDocument):
-    """A member of the cluster. A replica is a learner until it is promoted.
+    """A member of the cluster. `replica` marks a read replica, which stays a learner until it is promoted.
 
-    The match index, the lag and the last contact are null except on the leader, and on nodes that have recently received them
-    from the leader.
+    `match_index`, `lag` and `last_contact_ms` are measured by the leader. Another node reports them only if it has recently
+    received them from the leader, and otherwise reports null.
     """
 
     voter: bool
@@ -199,7 +203,7 @@ class AlarmDocument(msgspec.Struct):
 
 
 class ClusterDocument(msgspec.Struct):
-    """The members as of the last configuration in this node's log."""
+    """The cluster as this node sees it. `members` comes from the latest configuration in this node's log."""
 
     cluster_id: str
     term: int
@@ -210,9 +214,9 @@ class ClusterDocument(msgspec.Struct):
 
 
 def status_document(node: NodeService) -> dict[str, object]:
-    """Return the body of /status: the three fields of hraftd in its order, then our own.
+    """Return the body of /status: first the three fields that hraftd returns, in hraftd's order, and then hraft's own fields.
 
-    If no leader is known, its id and address are empty, like Go's zero values.
+    If no leader is known, the leader's id and address are empty strings, like Go's zero values in hraftd.
     """
     status, leader = node.status(), node.leader()
     configuration = status.configuration
@@ -259,7 +263,10 @@ def store_document(node: NodeService) -> dict[str, object]:
 
 
 def cluster_document(node: NodeService, age_seconds: float = 0.0) -> ClusterDocument:
-    """Return the body of /v1/cluster: the members, with their progress if it is known. `age_seconds` is added to contacts."""
+    """Return the body of /v1/cluster: the members, with their replication progress if it is known.
+
+    `age_seconds` is how long ago this node received the progress from the leader. It is added to each `last_contact_ms`.
+    """
     status, leader = node.status(), node.leader()
     leader_id = None if leader is None else leader.node_id
     members, views = [], node.member_views()
@@ -308,38 +315,46 @@ _JSON = headers_of(JSON)
 
 
 class ClusterClaim(msgspec.Struct, frozen=True):
-    """What a node reports about its cluster, so that other nodes detect split brain. Clusters are named as in X-Hraft-Cluster."""
+    """A node's description of its cluster, which other nodes use to detect a split brain.
 
-    # `hraft.server.split_brain_rule` explains the terms. The defaults stand for a node of an earlier release, which lacks some
-    # or all of the fields. They are chosen so that no data of such a node is discarded.
+    Clusters are identified by their fingerprints, as in the X-Hraft-Cluster header.
+    """
+
+    # `hraft.server.split_brain_rule` explains how these fields are used. A node of an earlier release omits some or all of the
+    # fields, so the defaults apply to it. The defaults are chosen so that the data of such a node is never discarded.
 
     cluster: str
-    #: Identifies the process. Empty if the node has only told the name of its cluster, as hraft 0.5 and earlier do.
+    #: A random id of the node's process. Empty if the node reported only its cluster fingerprint, as hraft 0.5 and earlier do.
     life: str = ""
     voters_count: int = 0
     is_voter: bool = False
     has_leader: bool = True
-    #: The cluster has served clients since this process started. This stays true during a pause.
+    #: Whether the cluster has served clients since this process started. Stays true while the node is paused.
     is_serving: bool = True
-    #: Only nodes of hraft 0.6 use these two: the number of entries in the log since the start, and the last index.
+    #: The number of log entries, counted from the first index that the log had when the process started. Only nodes that run
+    #: hraft 0.6 read this field.
     entries_count: int = 0
+    #: The index of the last log entry. Only nodes that run hraft 0.6 read this field.
     last_index: int = 0
-    #: The other clusters that the members see at their --join.
+    #: The fingerprints of the other clusters that this cluster's members have found at their --join addresses.
     rivals: list[str] = []
-    #: The node is connected to a majority of the voters, so there will be a leader soon.
+    #: Whether the node is connected to a majority of the voters, so that a leader can be elected soon.
     has_majority: bool = False
     #: False for a restored node that no client has written to, and that no other node has joined.
     is_used: bool = True
-    #: The cluster comes from a restore or a recovery.
+    #: Whether the cluster was created by a restore or a recovery.
     is_restored: bool = False
-    #: The node refuses clients because of another cluster.
+    #: Whether the node refuses clients because it has detected a split brain.
     is_paused: bool = False
-    #: The addresses at which the members see the other clusters.
+    #: The --join addresses at which this cluster's members have found other clusters.
     other_addresses: list[str] = []
 
 
 class DiscoveryDocument(msgspec.Struct):
-    """The status of a node that belongs to a cluster; other nodes add fields (`hraft.server.bootstrap`)."""
+    """The response of /v1/discovery from a node that belongs to a cluster.
+
+    A node that has no cluster yet responds with additional fields, which `hraft.server.bootstrap` defines.
+    """
 
     node_id: str
     life: str = ""
@@ -348,7 +363,7 @@ class DiscoveryDocument(msgspec.Struct):
 
 
 class ClusterApi:
-    """Returns the state of the cluster as this node knows it, and adds nodes that join by themselves."""
+    """The endpoints that report the cluster state as this node sees it, and /join, which new nodes call to be added."""
 
     app = Klein()
 
@@ -361,7 +376,7 @@ class ClusterApi:
     @app.route("/status", methods=["GET"])
     @Endpoint(READER, is_open_after_removal=True)
     def status(self, request: Request) -> Plan[Response]:
-        """Return the status of the cluster as this node knows it."""
+        """Return the status of the cluster as this node sees it."""
         return Call(lambda node: Response(200, _JSON, go_json(status_document(node))))
 
     @app.route("/v1/status", methods=["GET"])
@@ -392,7 +407,8 @@ class ClusterApi:
         NO_PARAMETERS.of(request)
 
         def respond(node: NodeService) -> Response:
-            # For the next request of a client that cannot reach the leader. Waiting for it would fail with the leader.
+            # Ask the leader for the members' progress, so that a client that cannot reach the leader gets it from this node on
+            # its next request. Do not wait for the reply, because this request must succeed even if the leader is down.
             node.request_member_views()
             return json_response(cluster_document(node, node._member_views_age_seconds()))
 
@@ -401,7 +417,10 @@ class ClusterApi:
     @app.route("/join", methods=["POST"])
     @Endpoint(ADMIN)
     def join(self, request: Request) -> Plan[Response]:
-        """Add a node to the cluster. Works on any node. 202: the node is a learner, and becomes a voter when it has caught up."""
+        """Add a node to the cluster. Any member accepts this request.
+
+        The status 202 means that the new node is a learner, and becomes a voter when it has caught up.
+        """
         joiner = parse_join(request.body)
 
         def joined(outcome: Any) -> Response:

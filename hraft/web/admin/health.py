@@ -23,10 +23,11 @@ _VERBOSE: Final = Flag("verbose", "list all checks, even if they succeed")
 _EXCLUDE: Final = Words("exclude", "names of checks to ignore, separated by commas or in repeated parameters")
 _ALL: Final = QueryParameters((_VERBOSE, _EXCLUDE))
 _ONE: Final = QueryParameters((_VERBOSE,))
-#: The names of etcd's checks, and what answers them here.
+#: Maps the name of each etcd health check to the equivalent hraft checks. The first of them that exists is used.
 _ETCD_NAMES: Final = {"linearizable_read": ("quorum",), "serializable_read": ("running", "ping"), "data_corruption": ("state",)}
-#: The checks that are ignored if a probe excludes one of etcd's checks. Three checks fail while there is no leader. No check
-#: fails because the node is a learner.
+#: Maps the name of each etcd health check to the hraft checks that are skipped if a probe excludes that name. `linearizable_read`
+#: covers all three checks that fail while there is no leader. `non_learner` covers none, because no hraft check fails for being a
+#: learner.
 _ETCD_EXCLUSIONS: Final = {**_ETCD_NAMES, "linearizable_read": ("leader", "quorum", "applied"), "non_learner": ()}
 _HEADERS: Final = headers_of(TEXT)
 
@@ -64,7 +65,7 @@ class HealthApi:
 
 
 def _non_learner(node: NodeService) -> tuple[Check, ...]:
-    """Return etcd's check `non_learner`. It is not part of /readyz, because a learner of hraft serves clients."""
+    """Run etcd's `non_learner` check, which passes only on a voter. /readyz omits it, because hraft learners serve clients."""
     if node.node_id in node.status().configuration.voters:
         return (Check("non_learner", True),)
     return (Check("non_learner", False, "this node is not a voter"),)

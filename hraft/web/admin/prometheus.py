@@ -1,6 +1,7 @@
-"""/metrics: the counters and the state of a node in the formats of Prometheus.
+"""Serves /metrics: the counters and the state of a node, in the Prometheus exposition formats.
 
-To add a metric, add a row to METRICS, which reads its value from the object that counts it. `about` is its documentation.
+To add a metric, add a `Row` to `METRICS`. The row's `read` function gets the value from the object that maintains it, and `about`
+is the metric's help text.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ class Peers(Protocol):
 
 
 class Stalls(Protocol):
-    """Stalls of the reactor thread."""
+    """Statistics of the times when the reactor thread was blocked."""
 
     longest_seconds: float
     stalls_count: int
@@ -49,7 +50,10 @@ class Stalls(Protocol):
 
 
 class Certificate(Protocol):
-    """The TLS certificates of this node for one use. `error` says why their present files are not used."""
+    """The TLS certificates that this node uses for one purpose, such as HTTPS.
+
+    `error` explains why the certificate files that are now on disk are not in use. It is empty if there is no problem.
+    """
 
     name: str
     error: str
@@ -60,7 +64,7 @@ class Certificate(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Sources:
-    """The objects with the counters of a node. Some are None in tests; `disk` is None for an in-memory node."""
+    """The objects from which a node's metrics are read. `disk` is None for an in-memory node, and tests omit other sources."""
 
     node: NodeService
     http: HttpCounters
@@ -71,7 +75,7 @@ class Sources:
     stalls: Stalls | None = None
     certificates: Sequence[Certificate] = ()
     log_counts: Mapping[str, int] = field(default_factory=dict)
-    #: Returns the status of scheduled backups; None without them.
+    #: Returns the status of scheduled backups, or None if no backups are scheduled.
     backups: Callable[[], object] = lambda: None
 
 
@@ -84,17 +88,17 @@ class Scrape:
         self.status = sources.node.status()
         self.counts = sources.node.counts()
         store = sources.node.state_machine
-        #: None if the state machine belongs to an application.
+        #: The key-value store, or None if the node runs an application's own state machine.
         self.store = store if isinstance(store, KeyValueStore) else None
 
 
-#: The values of the labels, and a number or a histogram.
+#: One sample of a metric: its label values, and its value. The value is None if it is unknown.
 Sample: TypeAlias = "tuple[tuple[str, ...], float | Histogram | None]"
 
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One metric. A value of None is omitted, because unknown is not 0."""
+    """The definition of one metric. A sample whose value is None (unknown) is omitted, because reporting 0 would be wrong."""
 
     name: str
     kind: str
@@ -136,7 +140,7 @@ def _store(name: str, about: str, read: Callable[[KeyValueStore], int]) -> Row:
 
 
 def _peer(name: str, kind: str, about: str, read: Callable[[Scrape, str], float | None]) -> Row:
-    """Return a metric with one value for each other member, which limits the number of labels."""
+    """Return a metric with one sample for each other member. Using only current members keeps the label cardinality low."""
 
     def samples(scrape: Scrape) -> list[Sample]:
         members = scrape.status.configuration.members
@@ -187,7 +191,7 @@ def _certificate_details(scrape: Scrape) -> Iterator[Sample]:
     for certificate in scrape.sources.certificates:
         if certificate.expiry is not None:
             labels = certificate.name, certificate.expiry.certificate, certificate.error
-            # The name of a file need not be UTF-8.
+            # Escape the labels, because they may contain a file name that is not valid UTF-8.
             yield tuple(label.encode("utf-8", "backslashreplace").decode() for label in labels), 1.0
 
 

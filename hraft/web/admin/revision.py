@@ -1,4 +1,7 @@
-"""/v1/revision: raise the revision of the store above that of another store, whose keys are copied."""
+"""Serves /v1/revision, which raises the store's revision.
+
+When keys are copied from another store, this lets the revision continue above that store's revision.
+"""
 
 from __future__ import annotations
 
@@ -27,14 +30,14 @@ class RevisionDocument(msgspec.Struct):
 
 
 class RevisionApi:
-    """Raises the revision."""
+    """The endpoint that increases the store's revision."""
 
     app = Klein()
 
     @app.route("/v1/revision", methods=["POST"])
     @Endpoint(ADMIN, "Raise the revision", _RAISE, None, {200: RevisionDocument}, ("upgrade_needed",))
     def post(self, request: Request) -> Plan[Response]:
-        """Raise the revision, unless it is that high already. So the request can be repeated."""
+        """Raise the store's revision to `at_least`, unless it is already that high. The request is idempotent."""
         revision = AT_LEAST.of(_RAISE.of(request))
         if revision is None:
             raise bad("pass the revision as ?at_least=")

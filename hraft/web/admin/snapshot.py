@@ -26,10 +26,11 @@ _PORTION_BYTES = 64 * 1024
 
 
 class SnapshotApi:
-    """Streams backups, as fast as their clients read.
+    """Streams backups to clients, as fast as each client reads.
 
-    During a backup, the node keeps the old values of all keys that have changed since its start. Therefore the number of backups
-    is limited, and clients that do not read are disconnected. A truncated backup lacks the footer that readers check.
+    While a backup is running, the node must keep the old value of every key that changes. To bound that memory, the number of
+    concurrent backups is limited, and a client that stops reading is disconnected. A client can detect a truncated backup by its
+    missing footer.
     """
 
     app = Klein()
@@ -48,10 +49,10 @@ class SnapshotApi:
             stream.break_off()
 
     @app.route("/v1/snapshot", methods=["GET"])
-    # A snapshot contains the leases and client sessions of all users, too.
+    # Only admins may take a backup, because it also contains the leases and client sessions of all users.
     @Endpoint(ADMIN, "A backup of the whole store", responses={200: str}, problems=("too_many_backups",))
     def get(self, request: Request) -> Plan[Response]:
-        """Return a backup that contains everything acknowledged so far."""
+        """Return a backup that contains every write acknowledged so far."""
         NO_PARAMETERS.of(request)
         return Call(self._prepare)
 
@@ -92,7 +93,7 @@ class SnapshotApi:
 
 @implementer(IPushProducer)
 class _Stream:
-    """Sends one backup, and waits while the client does not read."""
+    """Sends one backup to a client, and pauses while the connection's write buffer is full."""
 
     def __init__(self, response: StreamedResponse, clock: IReactorTime) -> None:
         self._response = response
@@ -100,12 +101,12 @@ class _Stream:
         self._has_room: Deferred[None] | None = None
         self._patience: IDelayedCall | None = None
         self._is_over = False
-        #: Sends all parts. Cancelled when the client has disconnected.
+        #: The running task that sends the backup. It is cancelled if the client disconnects.
         self.sending: Deferred[None] | None = None
         response.register(self)
 
     async def send(self, backup: Backup) -> None:
-        """Send all parts of a backup, unless the stream ends before."""
+        """Send all parts of a backup. Return early if the stream is ended."""
         while not self._is_over:
             part = await backup.next_part()
             if self._is_over:
@@ -113,7 +114,8 @@ class _Stream:
             if not part:
                 self._response.finish()
                 return
-            # A part can have megabytes, and the transport only reports progress when it has sent all that was written.
+            # Write each part in small chunks. A part can be megabytes long, and the transport reports progress only when its
+            # whole buffer is sent, so a slow client would look like one that has stopped reading.
             for start in range(0, len(part), _PORTION_BYTES):
                 self._response.write(part[start : start + _PORTION_BYTES])
                 if self._has_room is not None:
@@ -147,7 +149,7 @@ class _Stream:
             has_room.callback(None)
 
     def stopProducing(self) -> None:
-        """The client has disconnected."""
+        """Cancel the backup, because the client has disconnected."""
         sending, self.sending = self.sending, None
         if sending is not None:
             sending.cancel()

@@ -1,4 +1,4 @@
-"""`GET /v1/requests`, which `hraft top` shows: counts the requests of a node while a client waits for the result."""
+"""`GET /v1/requests`, the data source of `hraft top`: counts a node's requests for a few seconds, and returns statistics."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ from hraft.web.permissions import ADMIN, Keys
 from hraft.web.plans import Call, uses
 from hraft.web.routing import Endpoint
 
-#: The number of clients, routes, prefixes and slow requests in a response.
+#: The maximum length of each list in a response: clients, routes, prefixes and slow requests.
 _SHOWN_COUNT: Final = 20
-#: Larger bodies are not parsed again to find out which keys they use.
+#: A request is parsed a second time to find its key prefixes only if its body is at most this large.
 _PARSED_BODY_BYTES: Final = 16 * 1024
 
 
 class Use(msgspec.Struct):
-    """How many requests a client has sent, or used a route or a prefix, and the time in which they were answered."""
+    """The request count and the response times for one client, route or key prefix."""
 
     name: str
     count: int = 0
@@ -43,7 +43,7 @@ class Use(msgspec.Struct):
 
 
 class SlowRequest(msgspec.Struct):
-    """One request. `path` is decoded as far as it is text."""
+    """One of the slowest requests. `path` is percent-decoded, with backslash escapes for bytes that are not UTF-8."""
 
     ms: float
     method: str
@@ -53,7 +53,10 @@ class SlowRequest(msgspec.Struct):
 
 
 class RequestsDocument(msgspec.Struct):
-    """What a node has answered within `seconds`. Each list begins with the most requests, or with the slowest one."""
+    """Statistics of the requests that a node has answered within `seconds`.
+
+    `clients`, `routes` and `prefixes` are sorted by request count, highest first. `slowest` begins with the slowest request.
+    """
 
     seconds: int
     count: int
@@ -64,7 +67,7 @@ class RequestsDocument(msgspec.Struct):
 
 
 class Sample:
-    """Counts requests for some seconds."""
+    """An observer that collects request statistics during one call of /v1/requests."""
 
     def __init__(self) -> None:
         self._count = 0
@@ -91,7 +94,7 @@ class Sample:
             del self._slowest[_SHOWN_COUNT:]
 
     def document(self, seconds: int) -> RequestsDocument:
-        """Return the result."""
+        """Return the collected statistics. `seconds` is the length of the sampling period."""
         clients, routes, prefixes = (
             nlargest(_SHOWN_COUNT, uses.values(), attrgetter("count")) for uses in (self._clients, self._routes, self._prefixes)
         )
@@ -99,7 +102,7 @@ class Sample:
 
 
 def _prefixes(answered: Answered) -> Iterable[str]:
-    """Return the folders of the keys that a request has used: everything up to the first slash."""
+    """Return the top-level prefixes of the keys that a request used: each key up to and including its first slash."""
     if len(answered.request.body) > _PARSED_BODY_BYTES:
         return ()
     try:
@@ -116,7 +119,7 @@ _GET: Final = QueryParameters((_SECONDS,))
 
 
 class RequestsApi:
-    """Counts the requests of this node while a client waits for the result."""
+    """Serves /v1/requests. The node collects request statistics only while such a call is in progress."""
 
     app = Klein()
 
@@ -127,7 +130,7 @@ class RequestsApi:
     @app.route(_PATH, methods=["GET"])
     @Endpoint(ADMIN, "Count requests by client, route and prefix", _GET, responses={200: RequestsDocument})
     def get(self, request: Request) -> Call[Response]:
-        """Respond after some seconds with the requests that were answered meanwhile."""
+        """Count this node's requests for `seconds` seconds, and then respond with the statistics."""
         seconds = _SECONDS.of(_GET.of(request)) or 2
 
         def ask(_: object) -> Deferred[Response]:

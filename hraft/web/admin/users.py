@@ -1,6 +1,9 @@
-"""/v1/users: the users of the cluster, for admins. /v1/user: the authenticated user, who may change the own password.
+"""The endpoints for user management.
 
-Passwords are hashed here, in a thread, so that neither the log nor another node ever has them.
+/v1/users lets admins manage the users of the cluster. /v1/user lets any user see their own permissions and change their own
+password.
+
+The node that receives a password hashes it in a worker thread. So the plain password never reaches the Raft log or another node.
 """
 
 from __future__ import annotations
@@ -46,14 +49,14 @@ class NewPassword(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class UserChange(NewPassword):
-    """New properties of a user. The others remain. With null as the `keys`, the role applies to all keys."""
+    """The properties of a user to change. Omitted properties are kept. If `keys` is null, the role applies to all keys."""
 
     role: Role | UnsetType = UNSET
     keys: list[RuleRecord] | UnsetType | None = UNSET
 
 
 class NewUser(NewPassword, kw_only=True):
-    """A user to add. `password_hash` and `token_hashes` are those of a user file, instead of a password."""
+    """A user to add. In place of a password, `password_hash` and `token_hashes` accept the hashes from a user file."""
 
     user: str
     role: Role
@@ -68,7 +71,7 @@ _new_users = msgspec.json.Decoder(NewUser)
 
 
 def _password_of(body: NewPassword) -> bytes | None:
-    """Return the password of a request, or None without one. Raises Problem."""
+    """Return the password in a request body, or None if the body has none. Raises Problem if the password is invalid."""
     try:
         password = optional(body.password, body.password_base64)
     except ValueError as error:
@@ -79,7 +82,7 @@ def _password_of(body: NewPassword) -> bytes | None:
 
 
 def _rules_of(keys: list[RuleRecord] | None) -> tuple[Rule, ...] | None:
-    """Return the rules of a request. Raises Problem."""
+    """Convert the `keys` field of a request into access rules. None means all keys. Raises Problem if the field is invalid."""
     if keys is not None and len(keys) > limits.USER_RULES_COUNT:
         raise bad_body(f"a user can have at most {limits.USER_RULES_COUNT} keys, not {len(keys)}")
     try:
@@ -89,7 +92,7 @@ def _rules_of(keys: list[RuleRecord] | None) -> tuple[Rule, ...] | None:
 
 
 def _checked(user: User) -> User:
-    """Return a valid user. Raises Problem."""
+    """Return `user` unchanged if it is valid, and raise Problem otherwise."""
     try:
         check_user(user)
     except ValueError as error:
@@ -98,7 +101,7 @@ def _checked(user: User) -> User:
 
 
 def _name_in(segment: bytes) -> str:
-    """Return the name of the user or the id of the token in a path."""
+    """Decode a path segment that contains a user name or a token id."""
     return segment.decode("utf-8", "replace")
 
 
@@ -106,7 +109,7 @@ def _name_in(segment: bytes) -> str:
 
 
 class RuleDocument(msgspec.Struct):
-    """The access to all keys with a prefix; write includes read."""
+    """A rule that grants access to all keys with a prefix. Write access includes read access."""
 
     access: str
     prefix: Text = UNSET
@@ -114,7 +117,11 @@ class RuleDocument(msgspec.Struct):
 
 
 class UserDocument(msgspec.Struct):
-    """`user` is null if authentication is off, and everyone has full access. `keys` is null if the role applies to all keys."""
+    """A user and their permissions.
+
+    `user` is null if authentication is off, in which case every client has full access. `keys` is null if the role applies to all
+    keys.
+    """
 
     user: str | None
     role: Role
@@ -122,10 +129,12 @@ class UserDocument(msgspec.Struct):
 
 
 class ListedUserDocument(UserDocument):
-    """A user who can log in at this node. `hash` differs between users with other permissions, passwords or tokens.
+    """A user who can log in at this node.
 
-    `is_in_file`: the user is in the user file of this node, and not one of the cluster. If there is one with the same name, too,
-    only that in the file can log in here.
+    `hash` changes whenever the user's permissions, password or tokens change.
+
+    `is_in_file` is true if the user comes from this node's user file, and false if the user is stored in the cluster. If both
+    define the same name, only the user from the file can log in at this node.
     """
 
     has_password: bool
@@ -135,15 +144,16 @@ class ListedUserDocument(UserDocument):
 
 
 class UsersDocument(msgspec.Struct):
-    """All users of the cluster, and then those in the user file of this node."""
+    """All users that are stored in the cluster, followed by the users in this node's user file."""
 
     users: list[ListedUserDocument]
 
 
 class UserChangedDocument(msgspec.Struct):
-    """A user who was added, changed or removed.
+    """The result of adding, changing or removing a user.
 
-    `is_in_file`: the user file of this node has a user with this name, which counts here. `has_admin`: an admin can log in here.
+    `is_in_file` is true if this node's user file has a user with the same name, who takes precedence on this node. `has_admin` is
+    true if at least one admin can log in at this node.
     """
 
     user: str
@@ -158,9 +168,9 @@ class TokenDocument(msgspec.Struct):
 
 
 class TokensDocument(msgspec.Struct):
-    """The ids of the tokens of a user, oldest first. An id is the first 12 hexadecimal digits of the SHA-256 of the token.
+    """The ids of a user's tokens, oldest first. An id is the first 12 hexadecimal digits of the token's SHA-256 hash.
 
-    `is_in_file`: the user file of this node has a user with this name, which counts here.
+    `is_in_file` is true if this node's user file has a user with the same name, who takes precedence on this node.
     """
 
     ids: list[str]
@@ -180,14 +190,14 @@ def _listed(user: User) -> ListedUserDocument:
 
 # --- endpoints --------------------------------------------------------------------------------------
 
-#: Returns what a user becomes.
+#: A function that takes a user and returns the modified user.
 _Change: TypeAlias = Callable[[User], User]
 _PROBLEMS: Final = ("auth_disabled", "upgrade_needed")
 _CHANGE_PROBLEMS: Final = (*_PROBLEMS, "user_not_found", "user_changed")
 
 
 class UsersApi:
-    """Returns and changes users. If `logins` is None, authentication is off."""
+    """The endpoints that list and change users. `logins` is None if authentication is off."""
 
     app = Klein()
 
@@ -199,7 +209,7 @@ class UsersApi:
     @app.route("/v1/user", methods=["GET"])
     @Endpoint(READER, "The authenticated user and its permissions", responses={200: UserDocument})
     def get(self, request: Request) -> Plan[Response]:
-        """Return the user, so that clients can hide operations that would be refused."""
+        """Return the authenticated user's permissions, so that a client can hide operations that the node would refuse."""
         NO_PARAMETERS.of(request)
         if self._logins is None:
             return json_response(UserDocument(None, "admin", None))
@@ -216,7 +226,11 @@ class UsersApi:
         (*_CHANGE_PROBLEMS, "user_in_file"),
     )
     def set_own_password(self, request: Request) -> Plan[Response]:
-        """Change the password of the authenticated user, unless it only has tokens: a stolen one must not outlive its end."""
+        """Change the password of the authenticated user.
+
+        A user who has only tokens cannot set a password. Otherwise a thief could use a stolen token to set a password, and keep
+        access after the token is revoked.
+        """
         NO_PARAMETERS.of(request)
         logins = self._enabled()
         user = self._user(logins, request)
@@ -230,7 +244,8 @@ class UsersApi:
             raise forbidden(f"permission denied: {user.name!r} has no password; an admin can set one")
 
         def unchanged(present: User) -> User:
-            # Otherwise a client with a stolen password could undo the new one that an admin sets while this one is hashed.
+            # Fail if the user was changed while the new password was being hashed. Otherwise a client with a stolen password
+            # could overwrite the password that an admin has just reset.
             if present.index != user.index:
                 raise UserChanged(f"user {user.name!r} was changed at the same time; try again")
             return present
@@ -240,7 +255,7 @@ class UsersApi:
     def _user(self, logins: Logins, request: Request) -> User:
         user = logins.user_called(request.user)
         if user is None:
-            raise LoginNeeded("this user no longer exists")  # Removed after the guard had checked it.
+            raise LoginNeeded("this user no longer exists")  # The user was removed after this request was authenticated.
         return user
 
     # --- all users -------------------------------------------------------------------------------
@@ -248,7 +263,7 @@ class UsersApi:
     @app.route("/v1/users", methods=["GET"])
     @Endpoint(ADMIN, "The users who can log in at this node", responses={200: UsersDocument}, problems=_PROBLEMS[:1])
     def list(self, request: Request) -> Plan[Response]:
-        """Return the users without their secrets."""
+        """Return all users, without their passwords and tokens."""
         NO_PARAMETERS.of(request)
         logins = self._enabled()
 
@@ -270,7 +285,7 @@ class UsersApi:
         ADMIN, "Add a user", NO_PARAMETERS, NewUser, {201: UserChangedDocument}, (*_PROBLEMS, "user_exists", "too_many_users")
     )
     def add(self, request: Request) -> Plan[Response]:
-        """Add a user to the cluster. Without a password, it can only log in with tokens."""
+        """Add a user to the cluster. A user without a password can log in only with tokens."""
         NO_PARAMETERS.of(request)
         logins = self._enabled()
         wanted = decoded(_new_users, request.body, 'JSON like {"user":"ada","role":"read","password":"..."}')
@@ -305,7 +320,7 @@ class UsersApi:
         _CHANGE_PROBLEMS,
     )
     def change(self, request: Request, user: bytes) -> Plan[Response]:
-        """Change a user of the cluster. Its watches end, and must log in again."""
+        """Change a user that is stored in the cluster. The user's open watches are closed, and must authenticate again."""
         NO_PARAMETERS.of(request)
         logins, name = self._enabled(), _name_in(user)
         wanted = decoded(_changes, request.body, 'JSON like {"role":"write"}, {"keys":null} or {"password":"..."}')
@@ -325,7 +340,7 @@ class UsersApi:
     @app.route("/v1/users/<user>", methods=["DELETE"])
     @Endpoint(ADMIN, "Remove a user", responses={200: UserChangedDocument}, problems=(*_PROBLEMS, "user_not_found"))
     def remove(self, request: Request, user: bytes) -> Plan[Response]:
-        """Remove a user from the cluster. All nodes end its watches."""
+        """Remove a user from the cluster. All nodes close the user's open watches."""
         NO_PARAMETERS.of(request)
         logins, name = self._enabled(), _name_in(user)
 
@@ -339,7 +354,7 @@ class UsersApi:
     @app.route("/v1/users/<user>/tokens", methods=["GET"])
     @Endpoint(ADMIN, "The tokens of a user", responses={200: TokensDocument}, problems=("auth_disabled", "user_not_found"))
     def list_tokens(self, request: Request, user: bytes) -> Plan[Response]:
-        """Return the ids of the tokens of a user of the cluster."""
+        """Return the token ids of a user that is stored in the cluster."""
         NO_PARAMETERS.of(request)
         logins, name = self._enabled(), _name_in(user)
 
@@ -378,7 +393,7 @@ class UsersApi:
         ADMIN, "Revoke one token of a user", responses={200: UserChangedDocument}, problems=(*_CHANGE_PROBLEMS, "token_not_found")
     )
     def revoke_token(self, request: Request, user: bytes, token_id: bytes) -> Plan[Response]:
-        """Revoke the token with this id. The others stay valid."""
+        """Revoke the token with this id. The user's other tokens stay valid."""
         NO_PARAMETERS.of(request)
         self._enabled()
 
@@ -393,7 +408,11 @@ class UsersApi:
     # --- changes ---------------------------------------------------------------------------------
 
     def _enabled(self) -> Logins:
-        """Raise Problem if authentication is off: users would seem to protect the cluster, and anyone could become an admin."""
+        """Return the node's `Logins`, or raise Problem if authentication is off.
+
+        Users cannot be managed without authentication. They would give a false impression that the cluster is protected, and any
+        client could make itself an admin.
+        """
         if self._logins is None:
             detail = "authentication is off on this node: start all nodes with --auth file:PATH, whose users can add others"
             raise Problem(409, "auth_disabled", detail, outcome=NOT_DONE)
@@ -406,7 +425,7 @@ class UsersApi:
         return self._change(name, lambda user: replace(change(user), password=kept))
 
     def _cluster_user(self, store: KeyValueStore, name: str) -> User:
-        """Return a user of the cluster. Raises Problem."""
+        """Return the user with this name from the replicated store. Raise Problem (404) if the store has no such user."""
         if name in store.users:
             return store.users[name]
         detail = f"user {name[:128]!r} does not exist"
@@ -418,7 +437,10 @@ class UsersApi:
         raise Problem(404, "user_not_found", detail, outcome=NOT_DONE)
 
     def _change(self, name: str, change: _Change, answer: Callable[[Result], Any] | None = None) -> Plan[Response]:
-        """Replace a user of the cluster with the result of `change`."""
+        """Return a plan that reads the stored user `name`, and replaces it with `change(user)`.
+
+        `answer` builds the response from the result of the write. The default is `_changed`.
+        """
 
         def write(store: KeyValueStore) -> Plan[Response]:
             user = self._cluster_user(store, name)
@@ -427,7 +449,7 @@ class UsersApi:
         return Read((), write)
 
     def _changed(self, name: str, status: int = 200) -> Callable[[Result], Plan[Response]]:
-        """Return the function that answers a change, once it is applied here."""
+        """Return a callback that builds the response to a user change, after this node has applied the change."""
 
         def answer(store: KeyValueStore) -> Response:
             file_users = {} if self._logins is None else self._logins.file_users

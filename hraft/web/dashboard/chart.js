@@ -1,4 +1,4 @@
-// A line chart of one figure over time, as inline SVG with a text alternative.
+// A line chart of one metric over time, as inline SVG with a text alternative.
 
 import { duration, make, number } from './elements.js';
 
@@ -6,10 +6,11 @@ const SVG = 'http://www.w3.org/2000/svg';
 const WIDTH = 300;
 const HEIGHT = 56;
 const SHORTEST_MS = 60_000; // The chart covers at least this time.
-const GAP_MS = 5000; // The line has a gap where figures are missing for longer.
+// The line is interrupted where data points are missing for longer than this.
+const GAP_MS = 5000;
 
 export class Chart {
-  // Shows the value at `place` in each point of the history.
+  // Each point of the history is an array. `place` is the index of the value that this chart plots.
   constructor(svg, name, unit, place) {
     Object.assign(this, { svg, name, unit, place });
     svg.setAttribute('viewBox', `0 0 ${WIDTH} ${HEIGHT}`);

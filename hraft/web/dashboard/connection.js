@@ -1,10 +1,13 @@
-// The event stream of a node, with a timeout: after a network failure the connection stays open, but no events arrive.
+// The connection to a node's event stream. It has a timeout, because after a network failure the connection stays open although
+// no events arrive.
 
-const SILENCE_MS = 3500; // Three figures that did not arrive.
+// The node sends an update each second. The connection counts as lost after three updates are missed.
+const SILENCE_MS = 3500;
 const RETRY_MS = 2000;
 
 export class Connection {
-  // `on` has a function for each kind of message, and `connected()`, `disconnected(reason, lastHeard)` and `joining(problem)`.
+  // `on` contains the callbacks: one for each message type (`figures` and `happenings`), and `connected()`, `disconnected(reason,
+  // lastHeard)` and `joining(problem)`.
   constructor(on) {
     this.on = on;
     this.isConnected = false;

@@ -2,7 +2,7 @@
 
 export const byId = (id) => document.getElementById(id);
 
-// Create an element. `data` and `attributes` in `properties` set data attributes and attributes; all others are DOM properties.
+// Create an element. `properties.attributes` is set as HTML attributes, and all other entries as DOM properties.
 export function make(tag, properties = {}, ...children) {
   const { attributes = {}, ...others } = properties;
   const element = Object.assign(document.createElement(tag), others);
@@ -11,17 +11,17 @@ export function make(tag, properties = {}, ...children) {
   return element;
 }
 
-// Update the text only if it differs, to keep the selection, the focus and the position of screen readers.
+// Set an element's text only if it has changed, to preserve the selection, the focus and a screen reader's position.
 export function say(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
-// A decorative icon, followed by its meaning as text.
+// Create a decorative icon, followed by its meaning as text.
 export function sign(icon, words, className = '') {
   return make('span', { className }, make('span', { className: 'icon', textContent: icon, attributes: { 'aria-hidden': 'true' } }), ` ${words}`);
 }
 
-// A sentence of the text of an error.
+// Turn an error message into a sentence: capitalize it and add a full stop.
 export const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}.`;
 
 export const number = (value) => value.toLocaleString('en');
@@ -44,7 +44,7 @@ export function size(bytes) {
 export const timeOf = (date) => date.toLocaleTimeString('en-GB');
 
 let lastAnnounced = '';
-// Announce a change once to screen readers.
+// Announce a message to screen readers, unless it equals the previous message.
 export function announce(words) {
   if (words !== lastAnnounced) byId('announcer').textContent = lastAnnounced = words;
 }

@@ -1,4 +1,4 @@
-// The figures of the last ten minutes for the charts, kept in this tab when the page is reloaded.
+// The metrics of the last ten minutes, for the charts. They are saved in sessionStorage, so they survive a page reload.
 
 const KEPT_MS = 600_000;
 

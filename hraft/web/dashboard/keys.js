@@ -1,4 +1,4 @@
-// The key browser: folders and keys below a prefix, a page at a time. It follows changes of the store.
+// The key browser. It lists the folders and keys under a prefix, one page at a time, and reloads when the store changes.
 
 import { announce, byId, countOf, make, say } from './elements.js';
 import { bytesOf, hex, inQuery, isTypable, keyBytes, nameOf, shownKey, visible } from './names.js';
@@ -7,7 +7,8 @@ import { hasLeader } from './state.js';
 const keysOf = (count) => (count === undefined ? '' : countOf(count, 'key', 'keys'));
 export const bytesIn = (count) => countOf(count, 'byte', 'bytes');
 
-// Send a request to the API. Throws an Error with a readable message, and the `status` and `outcome` of the problem.
+// Send a request to the API, as a POST if there is a `body`, and return the parsed response. On failure, throw an Error with a
+// readable message, the HTTP `status`, and the `outcome` field of the error response.
 export async function ask(path, body) {
   let response;
   try {
@@ -29,7 +30,7 @@ export class Keys {
   constructor(open, rights) {
     this.open = open;
     this.rights = rights;
-    // The prefix of the keys that are shown. It may have any bytes, and `prefix` is percent-encoded.
+    // `name` is the prefix of the listed keys, which may contain any bytes. `prefix` is the same prefix, percent-encoded.
     this.name = { key: '' };
     this.prefix = '';
     this.folder = '';
@@ -44,7 +45,8 @@ export class Keys {
     byId('up').addEventListener('click', () => this.up());
     byId('first-page').addEventListener('click', () => this.load(null, true));
     byId('next-page').addEventListener('click', () => this.load(this.next, true));
-    // The field is empty below a folder that it cannot contain.
+    // Start the new key with the text of the prefix field. If that field is empty because it cannot display the current folder
+    // (for example a binary name), start with the folder itself.
     byId('new-key').addEventListener('click', () => open(null, byId('prefix').value || isTypable(this.name) ? { key: byId('prefix').value } : this.name));
     const endpoint = (location.protocol === 'https:' ? location.origin : location.host) + location.pathname.slice(0, -1);
     byId('command').textContent = `hraft --endpoints ${endpoint} put greeting hello`;
@@ -65,12 +67,12 @@ export class Keys {
     return this.load(null, true);
   }
 
-  // Load the page again if the store, the leader or a split brain has changed, but wait for the response to the last request.
+  // Reload the key list if the revision, the leader or the split brain alarm has changed. Do nothing while a request is pending.
   refresh(figures) {
     const { cluster, node } = figures;
     // Without a leader, only the data of this node can be read.
     this.level = hasLeader(figures) ? '' : '&level=stale';
-    // The detail of this alarm changes when the node pauses or resumes.
+    // Track the text of the split brain alarm, because it changes when the node stops or resumes serving clients.
     const splitBrain = cluster.alarms.find(({ kind }) => kind === 'split_brain');
     const seen = `${node.revision} ${cluster.leader?.id} ${this.level} ${splitBrain?.detail}`;
     if (node.revision === undefined || seen === this.seen || this.isLoading || document.hidden) return;
@@ -79,7 +81,7 @@ export class Keys {
   }
 
   async load(after = null, isAnnounced = false) {
-    // Ignore all responses but that to the last request, in whatever order they arrive.
+    // Number the requests, so that only the response to the latest one is used, even if responses arrive out of order.
     const turn = ++this.asked;
     let page;
     this.isLoading = true;
@@ -87,9 +89,10 @@ export class Keys {
       page = await ask(`v1/browse?prefix=${this.prefix}${after ? `&after=${inQuery(after)}` : ''}${this.level}`);
     } catch (error) {
       if (turn !== this.asked) return;
-      if (error.status !== 403) this.seen = null; // Try again with the next figures.
+      // Retry with the next update from the node, unless permission was denied.
+      if (error.status !== 403) this.seen = null;
       if (isAnnounced) {
-        // The page still shows the keys of another place.
+        // Clear the list, which still shows the keys of the previous prefix or page.
         this.show({ folders: [], kvs: [] });
         byId('pager').hidden = byId('first-command').hidden = true;
       }
@@ -114,7 +117,7 @@ export class Keys {
     this.note(this.prefix ? `${keysOf(page.count)} with this prefix` : page.count ? keysOf(page.count) : 'The store is empty.', isAnnounced);
   }
 
-  // Rows are updated in place, so that a refresh does not take away the focus or a click.
+  // Rows are updated in place, so that a refresh does not move the focus or swallow a click.
   show({ folders, kvs }) {
     const before = this.rows;
     this.rows = new Map();

@@ -1,4 +1,4 @@
-// The page of locks and leases. It follows the store while it is open.
+// The page that lists locks and leases. It reloads them periodically while it is open.
 
 import { announce, byId, countOf, duration, make, number, say, sentence } from './elements.js';
 import { ask } from './keys.js';
@@ -6,7 +6,8 @@ import { inQuery, shownKey, visible } from './names.js';
 import { hasLeader } from './state.js';
 
 const COUNT = 200;
-const REFRESH_MS = 2000; // Leases also end without a change of the store.
+// Reload on a timer, because a lease can end without changing the store's revision.
+const REFRESH_MS = 2000;
 
 export class Locks {
   constructor(rights) {
@@ -22,7 +23,7 @@ export class Locks {
     return location.hash === '#locks';
   }
 
-  // Show this page or the overview.
+  // Show either the locks page or the overview, depending on the URL fragment.
   turn() {
     byId('pages').dataset.page = this.isOpen ? 'locks' : 'overview';
     for (const [id, isCurrent] of [['to-locks', this.isOpen], ['to-overview', !this.isOpen]]) {
@@ -105,7 +106,8 @@ export class Locks {
     return { element: make('tr', {}, name, holder, since, waiting, end), update };
   }
 
-  // Ask for confirmation in the same place. If another client has the lock by then, nothing happens.
+  // Force the release of a lock. The first click only turns the button into a confirmation prompt. If another client has acquired
+  // the lock by the second click, nothing is deleted.
   async takeAway(lock, button) {
     if (!button.dataset.armed) {
       button.dataset.armed = 'yes';
@@ -134,7 +136,7 @@ function disarm(button) {
   button.textContent = 'Take away…';
 }
 
-// Update rows in place, so that a refresh does not take away the focus or a click. Return the rows by id.
+// Update the rows of a table in place, so that a refresh does not move the focus or swallow a click. Return the rows by id.
 function show(listId, before, documents, idOf, create) {
   const rows = new Map(documents.map((found) => [idOf(found), before.get(idOf(found)) ?? create()]));
   for (const found of documents) rows.get(idOf(found)).update(found);
@@ -144,7 +146,7 @@ function show(listId, before, documents, idOf, create) {
   return rows;
 }
 
-// A lease shows its keys when it is clicked.
+// Create the table row of a lease. Clicking the lease id loads and shows the keys attached to the lease.
 function leaseRow() {
   const button = make('button', { type: 'button', className: 'link' });
   const [ttl, keys] = ['Lifetime', 'Keys'].map(cell);

@@ -1,4 +1,4 @@
-// Connects the parts of the page: figures from the event stream update everything else.
+// The dashboard's entry point. It creates the components of the page, and passes them each update from the event stream.
 
 import { announce, byId, linkTo, make, say, sentence, timeOf } from './elements.js';
 import { Connection } from './connection.js';
@@ -21,7 +21,7 @@ const locks = new Locks(rights);
 let nodeName = location.host;
 let hadSplitBrain = false;
 
-// The same state in the page, the title and the icon of the tab.
+// Show the cluster state in the status line, the page title and the tab's icon.
 function showState([kind, words]) {
   const line = byId('state');
   line.className = kind;
@@ -40,7 +40,8 @@ const connection = new Connection({
     showState(stateOf(figures));
     if (!byId('details').hidden) keys.refresh(figures);
     locks.refresh(figures);
-    // A paused node refuses the request for the permissions, so repeat it when the split brain has ended.
+    // Reload the user's permissions when a split brain ends, because the node may have refused that request during the split
+    // brain.
     if (hadSplitBrain && !hasAlarm(figures, 'split_brain')) learnRights();
     hadSplitBrain = hasAlarm(figures, 'split_brain');
     say(byId('updated'), `Updated ${timeOf(new Date())}`);
@@ -80,6 +81,6 @@ async function learnRights() {
   byId('user').hidden = !user;
   if (user) say(byId('user'), `Logged in as ${visible(user)} (${role}${rules ? ', some keys' : ''})`);
   byId('new-key').hidden = !rights.mayWriteSome;
-  // Users without access to all keys get a list of their prefixes.
+  // Reload the key browser for a user who is restricted to certain prefixes, so that it lists those prefixes.
   if (rights.user.keys) keys.load(keys.after);
 }

@@ -1,10 +1,11 @@
-// The names of keys, {key} or {key_base64}, and text that shows what is stored: different texts look different.
+// Helpers for key names. A name is an object: {key} if the key is valid UTF-8, and otherwise {key_base64}. This module also
+// escapes stored text for display, so that different strings never look the same.
 
 export const bytesOf = (base64) => Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
 export const hex = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, '0')).join(' ');
 const percent = (bytes) => Array.from(bytes, (byte) => `%${byte.toString(16).padStart(2, '0')}`).join('');
 
-// The bytes of a name, and the opposite.
+// `keyBytes` converts a name, {key} or {key_base64}, to bytes. `nameOf` converts bytes to a name.
 export const keyBytes = (name) => (name.key === undefined ? bytesOf(name.key_base64) : new TextEncoder().encode(name.key));
 export function nameOf(bytes) {
   try {
@@ -17,9 +18,11 @@ export function nameOf(bytes) {
 // Percent-encode each byte of a key for use in a query or path.
 export const inQuery = (name) => (name.key === undefined ? percent(bytesOf(name.key_base64)) : encodeURIComponent(name.key));
 
-// Characters that cannot be seen, or that change the order of others. A space can be seen between others.
+// Matches characters that are invisible, or that change the order in which other characters are displayed. The ordinary space is
+// excluded, because it is visible between other characters.
 const HIDDEN = /(?! )[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}]/gu;
-// Backslashes that would look like an escape, and spaces that cannot be counted.
+// Matches backslashes that could be mistaken for the start of an escape sequence, and leading, trailing or repeated spaces, which
+// a reader cannot count.
 const AMBIGUOUS = /\\(?=[\\nrt]|x[\da-f]{2}|u[\da-f]{4}|U[\da-f]{8}|(?! )[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}])|^ | $| (?= )/gu;
 const ESCAPES = { '\\': '\\\\', '\n': '\\n', '\r': '\\r', '\t': '\\t' };
 
@@ -30,19 +33,20 @@ function escaped(character) {
   return ESCAPES[character] ?? (code.length > 2 ? `\\u${code.padStart(4, '0')}` : `\\x${code.padStart(2, '0')}`);
 }
 
-// Text in which everything can be seen.
+// Replace the invisible characters in a text with escape sequences.
 export const visible = (text) => text.replace(HIDDEN, escaped);
 
-// The escapes of all hidden characters of a text, each once.
+// Return the escape sequence of each distinct invisible character in a text.
 export const hiddenIn = (text) => [...new Set(text.match(HIDDEN))].map(escaped);
 
-// Whether an input field can contain and show this name.
+// Return whether this key name can be shown and edited in an input field: it must be text without invisible characters.
 export const isTypable = (name) => name.key !== undefined && !hiddenIn(name.key).length;
 
 export function shownKey(name) {
   if (name.key === undefined) return `(bytes) ${hex(bytesOf(name.key_base64))}`;
   const text = visible(name.key.replace(AMBIGUOUS, escaped));
   if (text === text.normalize()) return text;
-  // Letters with separate accents look like those that include them.
+  // The text is not in Unicode normal form. Escape the characters that cause this, because a letter followed by a combining
+  // accent looks the same as the precomposed letter.
   return text.replace(/./gu, (one) => (/\p{M}/u.test(one) || one !== one.normalize() ? escaped(one) : one));
 }

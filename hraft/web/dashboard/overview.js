@@ -1,4 +1,4 @@
-// The overview: figures, members, alarms and recent events of the cluster, as one node sees them.
+// The overview page: the metrics, members, alarms and recent events of the cluster, as one node sees them.
 
 import { byId, countOf, duration, linkTo, make, number, say, sign, size, timeOf } from './elements.js';
 import { Chart } from './chart.js';
@@ -7,10 +7,10 @@ import { SILENT_MS, hasLeader, isDown, isMember, listed, membersLine, needsDocto
 
 const EVENTS_COUNT = 200;
 const OLD_MS = 5000;
-// As in the alert HraftStoreFillsUp.
+// The store size is highlighted from this fraction of the quota, the threshold of the Prometheus alert HraftStoreFillsUp.
 const QUOTA_SHARE = 0.8;
 const ASK_DOCTOR = 'run `hraft doctor` before you stop a node, because the other cluster may be the only one that works';
-// A text as one word of a shell command.
+// Quote a string, if necessary, so that a shell treats it as one argument.
 const shellWord = (text) => (/^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
 const KINDS = {
   election: ['⚑', 'Election'],
@@ -72,7 +72,7 @@ export class Overview {
   load(figures) {
     const { cluster, writes_per_second: writes, majority_ms: majority } = figures;
     const isWorking = hasLeader(figures);
-    // Without a leader, these are the durations of rejected writes.
+    // Hide the latencies while there is no leader, because they would only measure rejected writes.
     const [p50, p99] = isWorking ? [figures.write_p50_ms, figures.write_p99_ms] : [null, null];
     say(byId('writes'), writes === null ? '–' : number(writes));
     say(byId('latency'), p50 === null ? '–' : `${number(p50)} ms`);
@@ -83,7 +83,8 @@ export class Overview {
     for (const chart of this.charts) chart.draw(this.history.points);
   }
 
-  // Disk usage is measured periodically. It is missing on a node that keeps its data in memory.
+  // Show the statistics of the store, the disk and the log. `node.disk` is measured periodically, and is null on a node that
+  // keeps its data in memory.
   store(node) {
     const hasKeys = node.keys_count !== undefined;
     byId('keys').hidden = !hasKeys;
@@ -145,7 +146,7 @@ export class Overview {
     );
   }
 
-  // Return the text and the elements that say what to do about an unreachable member.
+  // Return the strings and elements that advise the operator what to do about an unreachable member.
   adviceFor(member, figures) {
     const code = (text) => make('code', { textContent: text });
     if (needsDoctor(figures)) return [' Run ', code('hraft doctor'), ' before you start, stop or replace a node.'];
@@ -165,7 +166,8 @@ export class Overview {
     const isWorking = hasLeader(figures);
     if (!this.isNew('alarms', [isWorking, alarms.map(({ kind, members, detail }) => [kind, members, detail])])) return;
     const banners = alarms.map(({ kind, members, detail, advice }) => {
-      // The usual advice of these two alarms is to stop nodes of the other cluster.
+      // These two alarms normally advise stopping the nodes of the other cluster. If that cluster may be the only one that works,
+      // recommend `hraft doctor` instead.
       const isRisky = (kind === 'foreign_member' && needsDoctor(figures)) || (kind === 'split_brain' && !isWorking);
       return make('div', { className: kind === 'split_brain' ? 'banner bad' : 'banner', attributes: { role: 'alert' } },
         make('strong', { textContent: `Alarm ${kind} on ${listed(members)}:` }), ` ${detail}. Solution: ${isRisky ? ASK_DOCTOR : advice}.`);
@@ -173,7 +175,8 @@ export class Overview {
     byId('alarms').replaceChildren(...banners);
   }
 
-  // Alerts are only rebuilt when they change, because screen readers would read them every second.
+  // Return whether `value` differs from the last value passed for `name`. Alerts are rebuilt only when they change, because
+  // screen readers would otherwise read them aloud every second.
   isNew(name, value) {
     const before = this.shown[name];
     this.shown[name] = JSON.stringify(value);
@@ -182,7 +185,7 @@ export class Overview {
 
   happenings(list) {
     const events = byId('events');
-    // Event numbers that restart belong to a new process.
+    // Clear the list if the event numbers start over, which means that the node has restarted.
     if (!this.lastNumber || list[0].number <= this.lastNumber) events.replaceChildren();
     for (const { number: count, at_seconds: seconds, kind, words } of list) {
       const [icon, name] = KINDS[kind] ?? ['•', kind];

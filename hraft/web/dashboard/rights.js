@@ -1,11 +1,12 @@
-// The permissions of the user, to hide operations that the node would refuse. The node itself enforces them.
+// The user's permissions. The page uses them only to hide operations that would be refused; the node enforces them.
 
 import { ask } from './keys.js';
 import { keyBytes } from './names.js';
 
 export class Rights {
   constructor() {
-    // Assume full access until the permissions are loaded, or if that fails. Refused requests then show an error.
+    // Assume full access until the permissions are loaded, and also if loading fails. If the node then refuses a request, the
+    // page shows the error.
     this.user = { user: null, role: 'admin', keys: null };
   }
 
@@ -13,7 +14,7 @@ export class Rights {
     this.user = await ask('v1/user').catch(() => this.user);
   }
 
-  // Whether the user may write any key.
+  // Whether the user may write at least one key.
   get mayWriteSome() {
     const { role, keys } = this.user;
     return role !== 'read' && (keys === null || keys.some((rule) => rule.access === 'write'));

@@ -1,14 +1,16 @@
-// The overall state of the cluster, as one node sees it, in a few words.
+// Summarizes the state of the cluster, as one node sees it, in a short status line.
 
 import { countOf } from './elements.js';
 
-// A member is down after this time without contact to the leader.
+// A member is shown as down if the leader has had no contact with it for this long.
 export const SILENT_MS = 2000;
 
-// The leader always has the progress of all members. Other nodes have it as long as they receive it from the leader.
+// Return whether this node has the members' replication progress. The leader always has it. Another node has it only as long as
+// it keeps receiving it from the leader.
 const hasProgress = (cluster) => cluster.members.some((member) => member.match_index !== null);
 
-// Also down if this node has no connection to it, because a new leader does not know yet who is missing.
+// A member is down if the leader has had no recent contact with it, or if this node has no connection to it. The second condition
+// is needed because a newly elected leader has not yet detected which members are missing.
 export function isDown(member, { cluster, unreachable }) {
   if (member.self) return false;
   const isSilent = member.last_contact_ms === null || member.last_contact_ms > SILENT_MS;
@@ -17,13 +19,14 @@ export function isDown(member, { cluster, unreachable }) {
 
 export const isMember = ({ cluster }) => cluster.members.some((member) => member.self);
 
-// How many more voters may fail. Negative without a quorum.
+// Return how many more voters can fail before the quorum is lost. The result is negative if it is already lost.
 function spareVoters(figures) {
   const voters = figures.cluster.members.filter((member) => member.voter);
   return voters.filter((member) => !isDown(member, figures)).length - Math.floor(voters.length / 2) - 1;
 }
 
-// The cluster document has a lost leader, or one without a quorum, until the election timeout. It accepts no writes.
+// Return whether the cluster has a leader that can accept writes. `cluster.leader` alone is not enough: until the election
+// timeout, it still names a leader that is unreachable or has lost its quorum.
 export function hasLeader(figures) {
   const { cluster: { leader }, unreachable } = figures;
   return leader !== null && !unreachable.includes(leader.id) && spareVoters(figures) >= 0;
@@ -31,7 +34,8 @@ export function hasLeader(figures) {
 
 export const hasAlarm = ({ cluster }, kind) => cluster.alarms.some((alarm) => alarm.kind === kind);
 
-// Whether another cluster may be the only one that works. Then the page must not advise to start, stop or replace a node.
+// Return whether there is a second cluster that may be the only working one. In that case the page must not advise the operator
+// to start, stop or replace a node, and recommends `hraft doctor` instead.
 export const needsDoctor = (figures) => hasAlarm(figures, 'split_brain') || (hasAlarm(figures, 'foreign_member') && !hasLeader(figures));
 
 export const listed = (ids) => (ids.length < 2 ? ids.join() : `${ids.slice(0, -1).join(', ')} and ${ids.at(-1)}`);
@@ -50,7 +54,7 @@ export function stateOf(figures) {
   return hasProgress(cluster) ? ['good', 'Healthy'] : ['waiting', 'Checking the members'];
 }
 
-// How many members are online, and how many voters may still fail.
+// Return a line of text with the number of online members, and the number of further voter failures that can be tolerated.
 export function membersLine(figures) {
   const { members, configuration_committed: isCommitted } = figures.cluster;
   const online = members.filter((member) => !isDown(member, figures));

@@ -1,4 +1,5 @@
-// Shows and changes one key. A change is conditional on the displayed revision, so it cannot overwrite a concurrent change.
+// The dialog that shows and edits one key. Each write is conditional on the displayed revision, so it cannot overwrite a
+// concurrent change.
 
 import { announce, byId, number, sentence } from './elements.js';
 import { ask, bytesIn } from './keys.js';
@@ -22,11 +23,12 @@ export class Values {
     byId('value-text').addEventListener('input', () => (byId('value-save').disabled = false));
   }
 
-  // Without a record: a new key below the name `prefix`. `level` is a parameter for the consistency of the read.
+  // Open the dialog for the key of `record`. If `record` is null, open it for a new key that starts with `prefix`. `level` is the
+  // query string fragment that sets the consistency of the read.
   async open(record, prefix, level) {
     this.name = record && (record.key_base64 === undefined ? { key: record.key } : { key_base64: record.key_base64 });
     this.show(null);
-    // The input field drops newlines, so a folder that it cannot contain is shown before it.
+    // An input field drops newlines, so it cannot hold every prefix. Such a prefix is shown as fixed text next to the field.
     this.folder = record || isTypable(prefix) ? { key: '' } : prefix;
     byId('value-folder').textContent = shownKey(this.folder) && `after ${shownKey(this.folder)}`;
     byId('value-key').value = record ? shownKey(record) : isTypable(prefix) ? prefix.key : '';
@@ -37,7 +39,7 @@ export class Values {
 
   async read(level) {
     try {
-      // The range that contains only this key.
+      // Request the range that contains only this key: it ends at the key followed by a zero byte.
       const page = await ask(`v1/kv?start=${inQuery(this.name)}&end=${inQuery(this.name)}%00${level}`);
       if (page.kvs.length) this.show(page.kvs[0]);
       else this.isGone();
@@ -71,7 +73,7 @@ export class Values {
     this.problem('');
   }
 
-  // The name of a new key.
+  // The name of the new key: the fixed prefix, followed by the text that the user has typed.
   get typed() {
     return nameOf([...keyBytes(this.folder), ...keyBytes({ key: byId('value-key').value })]);
   }
@@ -82,7 +84,7 @@ export class Values {
     await this.change(name, { put }, this.name ? 'Saved' : 'Created');
   }
 
-  // Ask for confirmation in the same place.
+  // Delete the key. The first click only turns the button into a confirmation prompt.
   async remove() {
     const button = byId('value-delete');
     if (!this.isArmed) {
@@ -127,7 +129,7 @@ export class Values {
     this.changed();
   }
 
-  // The key was changed concurrently. Nothing was written, and the user's input is kept.
+  // Report that the write failed because the key was changed concurrently. The user's input stays in the dialog.
   conflict(current) {
     this.current = current;
     const isNew = !this.name;
@@ -158,7 +160,8 @@ export class Values {
   }
 }
 
-// A textarea converts all line ends to LF. Lines that were not edited get theirs back, and new ones that of the first line.
+// Restore the line endings of `original` in the edited `text`, because a textarea converts all line endings to LF. Unchanged
+// lines at the start and the end get their original endings back. All other lines get the ending of the first line.
 function withLineEnds(text, original) {
   const [lines, before] = [text.split('\n'), original.split(/\r\n|\r|\n/)];
   const ends = original.match(/\r\n|\r|\n/g) ?? [];
