@@ -16,8 +16,8 @@
 If authentication is on, `lease_grant` and `session_open` also have an `owner`. Keys and values are bytes; `hraft.kv.encoding`
 describes their encoding.
 
-A log is applied again after a restart, by later versions too. So what an encoded command does never changes, and neither does a
-limit that decides it. `hraft.feature_level` describes how a new command or field is added.
+The log is replayed after a restart, possibly by a later hraft version. So the effect of an encoded command must never change, and
+neither must any limit that affects its outcome. `hraft.feature_level` describes how to add a new command or field.
 """
 
 from __future__ import annotations
@@ -49,9 +49,11 @@ _Positive = Annotated[int, msgspec.Meta(ge=1, le=2**63 - 1)]
 
 
 class Compare(msgspec.Struct, frozen=True):
-    """Compares `target` of a key, or of every key in `[key, end)`, with `operand`.
+    """A condition of a transaction: compare the field `target` of a key with `operand`.
 
-    All numbers of a missing key are 0. A comparison of the value of a missing key is always false.
+    With an `end`, the condition must hold for every key in `[key, end)`.
+
+    For a missing key, the version, the revisions and the lease count as 0, and a comparison of the value is always false.
     """
 
     key: bytes
@@ -62,13 +64,18 @@ class Compare(msgspec.Struct, frozen=True):
 
 
 class Put(msgspec.Struct, frozen=True):
-    """Set the value of `key` and attach it to `lease`, if that is not 0.
+    """Set the value of `key`, and attach the key to `lease` unless `lease` is 0.
 
-    With `ignore_value` or `ignore_lease`, the key must exist and keeps its value or its lease. `only_live` comes from the log: if
-    set, a key whose lease has ended does not exist, even if it is not deleted yet. Otherwise it stays, without a lease.
+    With `ignore_value`, the key keeps its current value. With `ignore_lease`, it keeps its current lease. In both cases, the key
+    must exist.
 
-    With `ttl_seconds`, the key is attached to a new lease of `owner`, which also ends when it has no keys left. The
-    puts of a transaction share it if they have the same time to live. At feature level 1, they all share that of the first.
+    `only_live` is set only when the command is decoded from the log. It affects such a put if the key's lease has ended, but the
+    key has not been deleted yet. If `only_live` is true, the key counts as missing. If it is false, the put succeeds, and the key
+    stays without the ended lease.
+
+    With `ttl_seconds`, the key is attached to a new lease that belongs to `owner`. That lease ends when it expires or has no keys
+    left. Puts in one transaction share a lease if they have the same time to live. At feature level 1, all puts with a time to
+    live share the lease of the first such put.
     """
 
     key: bytes
@@ -83,9 +90,10 @@ class Put(msgspec.Struct, frozen=True):
 
 
 class Increment(msgspec.Struct, frozen=True):
-    """Add `amount` to the whole number in `key` (`hraft.kv.counters`). A key that is missing, or whose lease has ended, is 0.
+    """Add `amount` to the integer that is stored in `key` (see `hraft.kv.counters`).
 
-    The key keeps its lease. If it has none, it gets `ttl_seconds` as with a Put. The result is that of a Put, with the sum.
+    A key that is missing, or whose lease has ended, counts as 0. The key keeps its lease. If the key has no lease, `ttl_seconds`
+    applies as in a `Put`. The result has the same form as the result of a `Put`, and also contains the sum.
     """
 
     key: bytes
@@ -114,8 +122,8 @@ class GetRange(msgspec.Struct, frozen=True):
 class Transaction(msgspec.Struct, frozen=True):
     """Execute `then` if all comparisons are true, and `otherwise` if not. All changes have the same revision.
 
-    The operations are executed in order. A read returns the changes of earlier operations. Comparisons, also those of nested
-    transactions, see the state before the whole transaction.
+    The operations are executed in order, and a read sees the changes of the operations before it. All comparisons, including
+    those of nested transactions, see the state from before the outermost transaction.
     """
 
     compare: tuple[Compare, ...] = ()
@@ -123,7 +131,11 @@ class Transaction(msgspec.Struct, frozen=True):
     otherwise: tuple[Operation, ...] = ()
 
     def check(self) -> None:
-        """Raise TransactionTooLarge, or ValueError if a branch writes a key twice: a revision has one event for each key."""
+        """Validate the transaction.
+
+        Raise TransactionTooLarge if it exceeds a limit. Raise ValueError if a branch writes a key twice, because a revision can
+        have only one event for each key.
+        """
         counts = _counts(self, limits.TRANSACTION_DEPTH)
         count = max(counts)
         if count > limits.TRANSACTION_OPERATIONS_COUNT:
@@ -139,7 +151,7 @@ Operation: TypeAlias = Put | Increment | DeleteRange | GetRange | Transaction
 
 
 def operations_of(transaction: Transaction) -> Iterator[Put | Increment | DeleteRange | GetRange]:
-    """Yield the operations of both branches in order, with those of nested transactions in their place."""
+    """Yield the operations of both branches in order. Each nested transaction is replaced by its own operations."""
     for operation in (*transaction.then, *transaction.otherwise):
         if isinstance(operation, Transaction):
             yield from operations_of(operation)
@@ -152,7 +164,10 @@ class TransactionTooLarge(ValueError):
 
 
 def _counts(transaction: Transaction, depth: int) -> tuple[int, int, int]:
-    """Return the number of comparisons, and of operations in each branch, including those of nested transactions."""
+    """Return the numbers of comparisons, `then` operations and `otherwise` operations, including nested transactions.
+
+    `depth` is the number of nesting levels that are still allowed.
+    """
     if not depth:
         raise TransactionTooLarge(f"transactions can be nested at most {limits.TRANSACTION_DEPTH} levels deep")
     compared_count, counts = len(transaction.compare), [len(transaction.then), len(transaction.otherwise)]
@@ -166,7 +181,10 @@ def _counts(transaction: Transaction, depth: int) -> tuple[int, int, int]:
 
 
 def _written_keys(operations: tuple[Operation, ...]) -> tuple[set[bytes], list[DeleteRange]]:
-    """Return the keys that these operations may put, and their deletions. Raise ValueError if a key is written twice."""
+    """Return the keys that these operations may put, and the ranges that they may delete.
+
+    Raise ValueError if a key would be put twice, or both put and deleted.
+    """
     put_keys: set[bytes] = set()
     deletions: list[DeleteRange] = []
     for operation in operations:
@@ -220,9 +238,9 @@ class _Put(_Pair, tag_field="op", tag="put", omit_defaults=True):
     wants_previous: bool = False
     ignore_value: bool = False
     ignore_lease: bool = False
-    #: From feature level 1 on, for each put that keeps something of the key.
+    #: Set for each put with `ignore_value` or `ignore_lease`, if the cluster has feature level 1 or higher. See `Put`.
     only_live: bool = False
-    #: Only from feature level 1 on.
+    #: `ttl_seconds` and `owner` are written only if the cluster has feature level 1 or higher.
     ttl_seconds: _Number = 0
     owner: str = ""
 
@@ -230,7 +248,7 @@ class _Put(_Pair, tag_field="op", tag="put", omit_defaults=True):
 class _Increment(msgspec.Struct, tag_field="op", tag="increment", forbid_unknown_fields=True, omit_defaults=True, kw_only=True):
     key: Text = UNSET
     key_base64: Base64 = UNSET
-    #: As text, because it may be larger than the numbers that readers of JSON support.
+    #: The amount is encoded as a string, because it may be larger than the numbers that JSON parsers support.
     amount: str
     ttl_seconds: _Number = 0
     owner: str = ""
@@ -337,7 +355,8 @@ def _operation(record: _OperationRecord) -> Operation:
 # --- commands ---------------------------------------------------------------------------------------
 
 
-# These are msgspec structs instead of dataclasses because one is created for each applied entry, and this is ten times faster.
+# The commands are msgspec structs instead of dataclasses. A command object is created for each applied log entry, and creating a
+# struct is ten times faster.
 
 
 class Set(msgspec.Struct, frozen=True, gc=False):
@@ -377,20 +396,27 @@ class RevokeLease(msgspec.Struct, frozen=True, gc=False, tag_field="op", tag="le
 class ExpireLeases(msgspec.Struct, frozen=True, tag_field="op", tag="lease_expire", forbid_unknown_fields=True):
     """End leases that have expired according to the leader's clock. Leases that have already ended are ignored.
 
-    This also deletes some keys of leases that ended earlier, so `leases` may be empty.
+    Each of these commands also deletes some of the remaining keys of leases that ended before. So a command with an empty
+    `leases` is useful, too.
     """
 
     leases: tuple[_Positive, ...]
 
 
 class RenewLease(msgspec.Struct, frozen=True, gc=False, tag_field="op", tag="lease_renew", forbid_unknown_fields=True):
-    """Give the lease of a key with a time to live its whole time again. The leader renews other leases without the log."""
+    """Restart the countdown of a lease that was created for a key with a time to live.
+
+    Other leases do not need this command, because the leader renews them without a log entry.
+    """
 
     lease: _Positive
 
 
 class AdvanceTime(msgspec.Struct, frozen=True, gc=False, tag_field="op", tag="time", forbid_unknown_fields=True):
-    """Set the time of the store (`hraft.kv.deadlines`), and end the first keys that have expired. Only for the leader."""
+    """Set the store's time (see `hraft.kv.deadlines`), and expire a limited number of keys whose deadline has passed.
+
+    Only the leader issues this command.
+    """
 
     time_ms: _Number
 
@@ -401,14 +427,16 @@ class Compact(msgspec.Struct, frozen=True, gc=False, tag_field="op", tag="compac
     revision: _Positive
 
 
-#: Half of the whole numbers that every reader of JSON keeps exactly. The other half is left for later writes and restores.
+#: The highest revision that `RaiseRevision` accepts. All JSON parsers represent integers up to 2**53 exactly. This limit leaves
+#: half of that range for later writes and restores.
 HIGHEST_RAISED_REVISION: Final = 2**52
 
 
 class RaiseRevision(msgspec.Struct, frozen=True, gc=False, tag_field="op", tag="revision_raise", forbid_unknown_fields=True):
-    """Continue at `revision` if the store is below it, so that revisions are higher than those of another store.
+    """Raise the store's revision to `revision` if it is lower, so that new revisions exceed those of another store.
 
-    This removes the history: a watcher must not resume from a revision of the other store without noticing the gap.
+    Raising the revision clears the history. Otherwise, a watcher could resume from a revision of the other store without noticing
+    that it has missed changes.
     """
 
     revision: Annotated[int, msgspec.Meta(ge=1, le=HIGHEST_RAISED_REVISION)]
@@ -417,7 +445,7 @@ class RaiseRevision(msgspec.Struct, frozen=True, gc=False, tag_field="op", tag="
 class OpenSession(
     msgspec.Struct, frozen=True, gc=False, tag_field="op", tag="session_open", forbid_unknown_fields=True, omit_defaults=True
 ):
-    """Open a client session for exactly-once writes (Section 6.3). Its id is the index of this entry."""
+    """Open a client session for exactly-once writes (Section 6.3). The session id is the index of the command's log entry."""
 
     owner: str = ""
 
@@ -429,10 +457,10 @@ class CloseSession(msgspec.Struct, frozen=True, gc=False, tag_field="op", tag="s
 
 
 class SetUser(msgspec.Struct, frozen=True):
-    """Add or replace a user, whose new `index` is that of this entry.
+    """Add or replace a user. The user's `index` becomes the index of the command's log entry.
 
-    `replaces` is the `index` of the present user with this name, or 0 if there must be none. So no change is lost if two admins
-    change a user at the same time.
+    This is a compare-and-swap: `replaces` must be the `index` of the existing user with this name, or 0 if no such user may
+    exist. So no change is lost if two admins change a user at the same time.
     """
 
     user: User
@@ -440,7 +468,7 @@ class SetUser(msgspec.Struct, frozen=True):
 
 
 class RemoveUser(msgspec.Struct, frozen=True, tag_field="op", tag="user_remove", forbid_unknown_fields=True):
-    """Remove a user. Leases and sessions remain until they expire."""
+    """Remove a user. The user's leases and sessions remain until they expire."""
 
     user: str
 
@@ -463,14 +491,17 @@ Simple: TypeAlias = (
     | RemoveUser
 )
 
-#: The feature levels of commands that hraft 0.1 does not support (`hraft.feature_level`).
+#: The minimum feature level (see `hraft.feature_level`) for each command that hraft 0.1 does not support.
 _LEVELS: Final[dict[type, int]] = {SetUser: 1, RemoveUser: 1, RenewLease: 2, AdvanceTime: 2, RaiseRevision: 2}
 
 
 class Once(msgspec.Struct, frozen=True):
-    """Apply `command` unless this client's command with the same serial was applied before. Then return its result again.
+    """Apply `command` at most once. A retry with the same `client` and `serial` gets the stored result instead.
 
-    `line` identifies the command. It must be identical when the command is repeated, also after an upgrade in between.
+    `client` is the session id, and `serial` is the number of the write within the session.
+
+    `line` is the encoded `command`, and is used to check that a retry contains the same command. So `line` must be identical in a
+    retry, even if the cluster was upgraded in between.
     """
 
     client: int
@@ -529,9 +560,9 @@ _encoder = msgspec.json.Encoder()
 
 
 def encode_command(command: Command, level: int = 0) -> bytes:
-    """Return the command as one line of JSON without the newline, for a cluster with this feature level.
+    """Encode a command as one line of JSON, without the newline, for a cluster with the feature level `level`.
 
-    Raises UpgradeNeeded if the level is too low for the command.
+    Raise UpgradeNeeded if the level is too low for the command.
     """
     if isinstance(command, Set):
         return _encoder.encode(_Set(*split(command.key), *split(command.value)))
@@ -564,7 +595,7 @@ def _level_of_operation(operation: Operation) -> int:
 
 
 def decode_command(line: bytes) -> Command:
-    """Decode the result of `encode_command`. Raises BadCommand if this version does not support the command."""
+    """Decode a line that `encode_command` returned. Raise BadCommand if this version does not support the command."""
     try:
         record = _decoder.decode(line)
         if isinstance(record, _Set):
@@ -575,7 +606,9 @@ def decode_command(line: bytes) -> Command:
             if isinstance(command, Once):
                 raise ValueError("a command in a session must not contain another one")
             if b'"only_live"' in inner_line and not level_of(command):
-                inner_line = encode_command(command)  # As it was encoded before the upgrade to feature level 1.
+                # Encode the command again without `only_live`, as it was encoded before feature level 1. A retry after the
+                # upgrade then has the same `line` as the original write.
+                inner_line = encode_command(command)
             return Once(record.client, record.serial, command, inner_line)
         if isinstance(record, _Delete):
             return Delete(joined(record.key, record.key_base64))
@@ -595,7 +628,8 @@ def decode_command(line: bytes) -> Command:
 def frees_room(line: bytes) -> bool:
     """Return whether a command cannot make the store larger. Such commands are accepted even if the disk is almost full.
 
-    A client of ours opens a session before its first deletion. Old sessions make room for new ones.
+    `OpenSession` is included, because hraft's client opens a session before it sends its first deletion. Sessions cannot grow
+    without bound, because old sessions are evicted to make room for new sessions.
     """
     try:
         command = decode_command(line)

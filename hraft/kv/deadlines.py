@@ -1,8 +1,10 @@
-"""When keys with a time to live expire, by the time of the store.
+"""The deadlines at which keys with a time to live (TTL) expire.
 
-The store has no clock. Its time is what the last `AdvanceTime` of a leader said (`hraft.server.key_expiry`), so it is the same on
-all nodes and after a restart. A put does not contain the time. So its deadline is 0 until the next `AdvanceTime`, from which its
-time to live counts: that is never too early.
+The store has no clock. Its time is the value in the last `AdvanceTime` command, which the leader writes to the log (see
+`hraft.server.key_expiry`). So the store's time is the same on all nodes and after a restart.
+
+A put command contains no timestamp. The deadline of its key is therefore 0 until the next `AdvanceTime`, and the TTL counts from
+the time in that command. This way, a key never expires too early.
 """
 
 from __future__ import annotations
@@ -15,18 +17,20 @@ from sortedcontainers import SortedList
 
 from hraft.kv.commands import AdvanceTime
 
-#: The deadline of a lease whose time has not begun.
+#: The placeholder deadline of a lease whose countdown has not started yet.
 NOT_STARTED: Final = 0
-#: A deadline and the id of its lease are one number, because the garbage collector would visit a million tuples.
+#: A deadline and its lease id are packed into one integer: `deadline_ms * _IDS + lease`. With tuples, the garbage collector could
+#: have to visit a million objects.
 _IDS: Final = 2**64
 _NO_TIME: Final = AdvanceTime(0)
 
 
 class Deadlines:
-    """Leases in the order of their deadlines. Each operation takes about the same time with one lease and with a million."""
+    """Lease ids, sorted by deadline. Each operation takes about the same time with one lease as with a million."""
 
     def __init__(self) -> None:
-        #: The last time. Each one is another object. Without deadlines it is 0, so that snapshots need not contain it.
+        #: The store's time, as the last applied `AdvanceTime` command. Each command is a new object, so observers can detect it
+        #: by identity. While there are no deadlines, the time is 0, so that snapshots need not contain it.
         self.time = _NO_TIME
         self._order = SortedList()
 
@@ -47,16 +51,16 @@ class Deadlines:
 
     @property
     def next_ms(self) -> int | None:
-        """The first deadline of a lease whose time has begun, or None."""
+        """The earliest deadline among the leases whose countdown has started, or None if there is no such lease."""
         first: int | None = next(self._order.irange(_IDS), None)
         return None if first is None else first // _IDS
 
     def unstarted(self, count: int) -> list[int]:
-        """Return the first leases whose time has not begun."""
+        """Return the ids of up to `count` leases whose countdown has not started, lowest id first."""
         return _leases(self._order.irange(0, _IDS - 1), count)
 
     def expired(self, count: int) -> list[int]:
-        """Return the first leases whose deadline is before the time."""
+        """Return the ids of up to `count` leases whose deadline is before the store's time, earliest deadline first."""
         return _leases(self._order.irange(_IDS, self.time.time_ms * _IDS - 1), count)
 
 

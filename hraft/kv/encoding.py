@@ -1,7 +1,10 @@
-"""The encoding of bytes in JSON: UTF-8 as text in the field `<name>`, other bytes as base64 in the field `<name>_base64`.
+"""Encodes bytes in JSON as one of two fields.
 
-This keeps the log readable. Long values with many control characters are also encoded as base64, because JSON needs six bytes for
-each of them: 1 MiB of NUL bytes would become an entry of 6 MiB.
+Valid UTF-8 is written as a string in the field `<name>`, which keeps the log readable. Other bytes are written as base64 in the
+field `<name>_base64`.
+
+Long values with many control characters are also written as base64, because JSON needs six bytes to escape such a character: 1
+MiB of NUL bytes would become a log entry of 6 MiB.
 """
 
 from __future__ import annotations
@@ -22,7 +25,10 @@ _ESCAPED = bytes(byte for byte in range(0x20) if byte not in b"\b\t\n\f\r")
 
 
 def split(data: bytes) -> tuple[Text, Base64]:
-    """Return the text and the base64 field for `data`; one of them is UNSET. Keys are always text if they are valid UTF-8."""
+    """Return the values of the text field and the base64 field that represent `data`. One of the two is UNSET.
+
+    Valid UTF-8 that is no longer than the limit for keys always uses the text field.
+    """
     if len(data) > limits.KEY_BYTES and _is_shorter_in_base64(data):
         return UNSET, data
     try:
@@ -32,7 +38,7 @@ def split(data: bytes) -> tuple[Text, Base64]:
 
 
 def joined(text: Text, base64: Base64) -> bytes:
-    """Return the bytes for a text and a base64 field. Raises ValueError unless exactly one of them is set."""
+    """Return the bytes that a text field and a base64 field represent. Raise ValueError unless exactly one field is set."""
     if base64 is UNSET:
         if text is UNSET:
             raise ValueError("a field is missing, both as text and as base64")
@@ -53,6 +59,6 @@ def optional(text: Text, base64: Base64) -> bytes | None:
 
 
 def _is_shorter_in_base64(data: bytes) -> bool:
-    """Return whether escaping would add more than a third, which is what base64 adds."""
+    """Return whether JSON escaping would lengthen `data` by more than a third, which is the overhead of base64."""
     escaped_count = len(data) - len(data.translate(None, _ESCAPED))
     return escaped_count * 5 > len(data) // 3

@@ -1,4 +1,4 @@
-"""How much a command can add to the size of the store. The leader decides with it what a full store still accepts."""
+"""Estimates how much a command can grow the store. The leader uses this to decide which commands a full store still accepts."""
 
 from __future__ import annotations
 
@@ -12,14 +12,15 @@ from hraft.kv.table import KEY_OVERHEAD_BYTES
 
 
 def most_growth_bytes(line: bytes) -> int:
-    """Return an upper bound for the growth of any store by an encoded command, without the cost of decoding it."""
+    """Return an upper bound for the bytes that an encoded command can add to any store, without decoding the command."""
     return len(line) + KEY_OVERHEAD_BYTES * line.count(b'"key') + EXPIRING_LEASE_BYTES * line.count(b'"ttl_seconds')
 
 
 def may_grow(store: KeyValueStore, line: bytes) -> bool:
-    """Return whether a command may create a key, lengthen a value or add a time to live, in any branch. Raises BadCommand.
+    """Return whether an encoded command may create a key, lengthen a value, or add a time to live to a key.
 
-    A counter may still gain a digit.
+    All branches of a transaction are considered. An increment that only adds a digit to an existing counter does not count as
+    growth. Raise BadCommand if the command cannot be decoded.
     """
     for key, value, ttl_seconds in _writes(decode_command(line)):
         record = store.get(key)

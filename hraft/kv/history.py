@@ -17,14 +17,16 @@ from hraft.kv.commands import TO_THE_LAST
 from hraft.kv.records import Record
 from hraft.limits import DEFAULTS, StoreLimits
 
-#: The last compacted events stay in memory for watchers that have not received them yet.
+#: A compaction keeps up to this many of the newest compacted events in memory, for watchers that have not received them yet.
 _KEPT_EVENTS_COUNT = 1_000
-#: Watchers that keep up may fall behind the history by so many times its limits, while a change is sent to thousands of them.
+#: Sending a change to thousands of watchers takes time, during which new writes can push unsent events out of the history. Such
+#: events are kept in an overflow buffer for the watchers that keep up. The buffer may hold this multiple of the history limits.
 OVERFLOW_FACTOR = 2
 #: Estimated memory of an event in addition to its key and values.
 EVENT_BYTES = 256
-#: Events that are searched in one step for the keys of a range, and events that share an index of their keys.
+#: The number of events that a search for a key range examines in one step, before other work can run.
 STEP_EVENTS_COUNT = 2_000
+#: The number of consecutive events in a block. Each block can have an index by key, which speeds up `History.next_event`.
 BLOCK_EVENTS_COUNT = 256
 _revision_of = attrgetter("revision")
 
@@ -51,7 +53,12 @@ class Change(msgspec.Struct, frozen=True):
 
 
 class History:
-    """The most recent events, up to the limits in StoreLimits."""
+    """The most recent events, up to the limits in `StoreLimits`.
+
+    The events are in one list, oldest first. Two kinds of events have left the replicated history, but are still available to the
+    watchers of this node through `changes_after`: the newest compacted events (see `compact`), and dropped events that the
+    watchers have not received yet (see `hold`).
+    """
 
     def __init__(
         self,
@@ -61,20 +68,26 @@ class History:
     ) -> None:
         #: The history contains all changes after this revision.
         self.oldest_revision = oldest_revision
-        #: The revision before the first event in the list, which may be lower. Unlike the rest, it is not replicated.
+        #: `_events` contains all changes after this revision. After a compaction, it can be lower than `oldest_revision`. Unlike
+        #: the history itself, it is not replicated.
         self._kept_revision = oldest_revision
-        #: The last revision that the watchers have received, if there are any. See `hold`.
+        #: The last revision that was delivered to the watchers, or None if there are no watchers. See `hold`.
         self._held_revision: int | None = None
-        #: The events after `_overflow_revision` that were dropped before the watchers had them, and their size.
+        #: The overflow buffer: events that were dropped from the history before the watchers received them. It contains the
+        #: events after `_overflow_revision`, and `_overflow_bytes` is their total size.
         self._overflow: list[Event] = []
         self._overflow_revision = self._overflow_bytes = 0
-        #: Whether `compact` was called, which `oldest_revision` does not show for revision 0. It is not part of a snapshot.
+        #: Whether `compact` was ever called. `oldest_revision` does not always show this, because `compact(0)` leaves it at 0.
+        #: This flag is not saved in snapshots.
         self.was_compacted = False
-        #: Only grows, or is replaced. So a reader can keep the list and its positions.
+        #: All events, oldest first. The list is only appended to or replaced by a new list, so a reader can keep a reference to
+        #: the list, and positions in it stay valid.
         self._events = list(events)
-        #: The first event of each key in a full block, by the position of the block. Reads fill this, so that writes pay nothing.
+        #: An index for each full block of `BLOCK_EVENTS_COUNT` events, by the block's start position in `_events`. An index maps
+        #: each key to its first event in the block. Reads build the indexes on demand, so that writes are not slowed down.
         self._blocks: dict[int, dict[bytes, Event]] = {}
-        #: Events before this position were dropped. They are deleted together later, because deleting copies the list.
+        #: The events before this position in `_events` have been dropped from the history. They are removed from the list later,
+        #: many at a time, because each removal copies the list.
         self._first = 0
         self.size_bytes = sum(event.size_bytes for event in self._events)
         self._limits = store_limits
@@ -84,7 +97,7 @@ class History:
 
     @property
     def kept_revision(self) -> int:
-        """`changes_after` returns all changes after this revision."""
+        """The lowest revision that may be passed to `changes_after`. All changes after this revision are still in memory."""
         return self._overflow_revision if self._overflow else self._kept_revision
 
     def add(self, events: Sequence[Event]) -> None:
@@ -96,10 +109,12 @@ class History:
             self._drop_revision()
 
     def hold(self, revision: int | None) -> None:
-        """Tell up to which revision the watchers have received the changes; None if there are no watchers.
+        """Keep the changes after `revision` available for watchers, even if the history drops them.
 
-        A large deletion, or fast writers, can push later changes out of the history. `changes_after` then still has them, up to
-        OVERFLOW_FACTOR times the limits of the history and one more revision.
+        `revision` is the last revision that was delivered to the watchers, or None if there are no watchers.
+
+        A large deletion or a burst of writes can push undelivered changes out of the history. `changes_after` still returns these
+        changes, up to `OVERFLOW_FACTOR` times the history limits plus one revision.
         """
         self._held_revision = revision
         if self._overflow and revision is None:
@@ -111,7 +126,10 @@ class History:
             self._overflow, self._overflow_revision = self._overflow[count:], revision
 
     def compact(self, revision: int) -> None:
-        """Remove the changes up to and including `revision` from the history. The last ones stay available to `changes_after`."""
+        """Remove the changes up to and including `revision` from the history.
+
+        The newest of the removed changes stay available through `changes_after`, for watchers that have not received them yet.
+        """
         while self._place_after(revision) - self._first > _KEPT_EVENTS_COUNT:
             self._drop_revision()
         self.oldest_revision = max(self.oldest_revision, revision)
@@ -135,20 +153,23 @@ class History:
         return None
 
     def parts_after(self, revision: int, start: bytes, end: bytes) -> Iterator[list[Event]]:
-        """Return the events of the keys in `[start, end)` after `revision` in order, in parts that take one step each.
+        """Return an iterator over the events after `revision` for the keys in `[start, end)`, in order.
+
+        The iterator yields lists of events. Each list takes a bounded amount of work, so the caller can pause between lists.
 
         `revision` must not be below `oldest_revision`. The iterator stays valid while the history changes.
         """
         events, last, is_endless = self._events, len(self._events), end == TO_THE_LAST
         places = range(self._place_after(revision), last, STEP_EVENTS_COUNT)
         parts = (events[place : min(place + STEP_EVENTS_COUNT, last)] for place in places)
-        # Thousands of mirrors may ask at once, so there is no call for each event.
+        # The range check is inlined to avoid a function call for each event, because thousands of client-side caches (mirrors)
+        # may request this search at once.
         return ([event for event in part if start <= event.key and (is_endless or event.key < end)] for part in parts)
 
     def changes_after(self, revision: int) -> Iterator[Change]:
         """Yield the changes after `revision` in order.
 
-        `revision` must not be below `kept_revision`. The iterator is invalid after the next change.
+        `revision` must not be below `kept_revision`. The iterator becomes invalid as soon as the history is modified.
         """
         for found, events in groupby(self._after(revision), key=_revision_of):
             yield Change(found, tuple(events))
@@ -167,7 +188,7 @@ class History:
             yield self._events[number]
 
     def _drop_revision(self) -> None:
-        """Drop the oldest revision as a whole: a watcher could not detect missing events."""
+        """Drop all events of the oldest revision, because a watcher could not detect that a revision is incomplete."""
         events, first, size_bytes, earlier_revision = self._events, self._first, self.size_bytes, self._kept_revision
         self._kept_revision = events[self._first].revision
         self.oldest_revision = max(self.oldest_revision, self._kept_revision)

@@ -1,4 +1,4 @@
-"""JSON that people write: names that occur twice, and text files in other encodings."""
+"""Helpers for hand-written JSON: they detect duplicate member names, and convert files in other encodings to UTF-8."""
 
 from __future__ import annotations
 
@@ -12,11 +12,13 @@ _objects: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
 
 
 def check_names(text: bytes) -> None:
-    """Raise ValueError if an object has the same name twice. `text` must be valid JSON.
+    """Raise ValueError if a JSON object in `text` has a duplicate member name. `text` must be valid JSON.
 
-    Decoders use the last value. So a condition could disappear when two examples are pasted together.
+    JSON decoders silently keep only the last value of a duplicate name. Without this check, a user who pastes two example
+    requests together could lose one of their conditions.
     """
-    # An object with as many names as colons has no nested object, and no name twice.
+    # Fast path: each member needs one colon. If the top-level object has as many distinct names as the text has colons, there are
+    # no nested members and no duplicate names.
     if text.startswith(b"{") and text.count(b":") == len(_objects.decode(text)):
         return
     json.loads(text, object_pairs_hook=object_of)
@@ -32,5 +34,8 @@ def object_of(members: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 def in_utf8(text: bytes) -> bytes:
-    """Return JSON in UTF-8 without a byte order mark. Editors add one, and PowerShell writes UTF-16. Raises ValueError."""
+    """Convert JSON to UTF-8 without a byte order mark. Raise ValueError if the bytes cannot be decoded.
+
+    Some editors add a byte order mark, and PowerShell writes UTF-16.
+    """
     return text.decode(json.detect_encoding(text)).encode()

@@ -1,7 +1,10 @@
-"""Leases and the keys that are deleted when they end.
+"""Leases, and the keys that are deleted when their lease ends.
 
-A client grants a lease and renews it, and the leader measures its time (`hraft.server.lease_expiry`). A put with a time to live
-creates a lease, too. Nothing has to renew that one, so from feature level 2 on the store keeps its deadline.
+There are two kinds of leases:
+
+- A *granted* lease is requested and renewed by a client. The leader tracks when it expires (see `hraft.server.lease_expiry`).
+- A *TTL* lease is created implicitly by a put with a time to live. No client has to renew it, so from feature level 2 on, the
+  store itself keeps its deadline.
 """
 
 from __future__ import annotations
@@ -20,17 +23,20 @@ from hraft.feature_level import FEATURE_LEVEL
 from hraft.kv.commands import AdvanceTime
 from hraft.kv.deadlines import NOT_STARTED, Deadlines
 
-#: The memory of the lease of a key with a time to live.
+#: The estimated memory use of the lease that is created for a key with a time to live.
 EXPIRING_LEASE_BYTES = 512
-#: Leases whose time one entry starts. Like the limits in `hraft.limits`, it never changes.
+#: The maximum number of leases whose countdown one `AdvanceTime` command starts. Like the limits in `hraft.limits`, this number
+#: must never change, because replaying a log must always give the same state.
 _STARTED_COUNT = 5_000
 
 
 class Lease(msgspec.Struct, frozen=True, gc=False):
-    """A lease. `keys` is used as a set. `owner` is the user who created the lease, or "" without authentication.
+    """A lease, with the keys that are deleted when it ends.
 
-    With `ends_without_keys`, a put with a time to live has created it. It ends with the command that leaves it without keys, or
-    after `deadline_ms` by the time of the store.
+    `keys` is used as a set. `owner` is the user who created the lease, or "" without authentication.
+
+    `ends_without_keys` is true if a put with a time to live (TTL) created the lease. Such a TTL lease ends when a command leaves
+    it without keys, or when the store's time passes `deadline_ms`.
     """
 
     ttl_seconds: int
@@ -41,33 +47,41 @@ class Lease(msgspec.Struct, frozen=True, gc=False):
 
 
 class Leases:
-    """All leases by id. Ids are in the order of creation, and never below the index of the entry that creates the lease.
+    """All leases of the store, by id.
 
-    A lease ends immediately, but its keys are deleted in several steps. The ended lease is kept until all its keys are deleted.
+    Ids increase in the order of creation. An id is never lower than the index of the log entry that created the lease.
+
+    A lease ends immediately, but deleting its keys can take several log entries. The ended lease is kept until all its keys are
+    deleted.
     """
 
     def __init__(self) -> None:
         self.feature_level = FEATURE_LEVEL
         self._granted: dict[int, Lease] = {}
         self._granted_ids = SortedList()
-        #: The leases that end without keys. There may be millions, which must not slow down the others.
+        #: The leases that were created by puts with a time to live. They are kept separately, because there may be millions of
+        #: them, and they must not slow down operations on the leases that clients have requested (`_granted`).
         self._expiring: dict[int, Lease] = {}
         self._expiring_ids = SortedList()
         self.deadlines = Deadlines()
-        #: The number of leases of each owner: of those that were granted, and of all.
+        #: The number of leases in `_granted` for each owner.
         self._granted_counts: Counter[str] = Counter()
+        #: The number of leases in both `_granted` and `_expiring` for each owner.
         self._counts: Counter[str] = Counter()
         self._ended: dict[int, Lease] = {}
         self._ended_ids = SortedList()
-        #: Number of keys of ended leases that still have to be deleted.
+        #: The number of keys that still have to be deleted because their lease has ended.
         self.ended_keys_count = 0
-        #: Leases that have lost their last key in the present command, which may still attach another one.
+        #: The ids of the leases in `_expiring` that have lost their last key during the current command. Such a lease ends only
+        #: after the command, because the same command may still attach another key to it.
         self.emptied: list[int] = []
-        #: The keys whose lease does not exist, with its id. Only earlier releases, and feature level 1, leave such keys.
+        #: Maps each key that refers to a nonexistent lease to that lease id. Only earlier releases, and clusters at feature level
+        #: 1, leave such keys behind.
         self.orphans: dict[bytes, int] = {}
-        #: The last id if it is above the index of its entry, because an entry has created several leases; otherwise 0.
+        #: The most recent lease id if it is higher than the index of the log entry that created the lease, and otherwise 0. Ids
+        #: normally equal that index, but they run ahead when one entry creates several leases.
         self.ahead_id = 0
-        #: Number of leases that were granted, renewed or ended since this object was created.
+        #: How many times a lease was granted, renewed or ended since this object was created.
         self.changes_count = 0
 
     def __len__(self) -> int:
@@ -78,10 +92,13 @@ class Leases:
         return len(self._expiring)
 
     def refusal(self, owner: str) -> str:
-        """Return why this user must not be granted another lease, or "". Before feature level 2, all leases count.
+        """Return the reason why `owner` must not be granted another lease, or "" if another lease is allowed.
 
-        A user may not have more leases than are still free. So a single user gets at most half of the limit, and some are always
-        left for others. Without authentication, all leases have the owner "", for which only the total limit applies.
+        A user gets another lease only while the user has fewer leases than are still free. So a single user gets at most half of
+        the limit, and some leases are always left for other users. Without authentication, all leases have the owner "", and only
+        the total limit applies.
+
+        Below feature level 2, the leases of keys with a time to live also count toward the limit.
         """
         count, counts = (len(self._granted), self._granted_counts) if self.feature_level >= 2 else (len(self), self._counts)
         free_count = limits.LEASES_COUNT - count
@@ -95,7 +112,11 @@ class Leases:
         return self._granted.get(lease) or self._expiring.get(lease)
 
     def after(self, lease: int, expiring_count: int | None = None, granted_count: int | None = None) -> list[int]:
-        """Return the ids above this one in order, without visiting others. The counts limit each of the two kinds."""
+        """Return the lease ids greater than `lease` in ascending order, without scanning the other leases.
+
+        `granted_count` limits the number of leases that clients have requested. `expiring_count` limits the number of leases that
+        were created for keys with a time to live. None means no limit.
+        """
         found = list(islice(self._granted_ids.irange(lease + 1), granted_count))
         if expiring_count != 0:
             found += islice(self._expiring_ids.irange(lease + 1), expiring_count)
@@ -103,7 +124,11 @@ class Leases:
         return found
 
     def expired(self, keys_count: int) -> list[int]:
-        """Return the first leases whose deadline has passed, until so many keys would wait for their deletion."""
+        """Return the ids of leases whose deadline has passed, earliest deadline first.
+
+        Stop when ending these leases would leave at least `keys_count` keys waiting for deletion. Keys that are already waiting
+        count toward this number.
+        """
         found, keys_count = [], keys_count - self.ended_keys_count
         for lease in self.deadlines.expired(max(0, keys_count)):
             if keys_count > 0:
@@ -112,18 +137,19 @@ class Leases:
         return found
 
     def as_of_now(self) -> tuple[int, Iterator[tuple[int, Lease, bool]]]:
-        """Return the number of leases that a snapshot needs, and each with its id and whether it has ended, ordered by id.
+        """Return the leases for a snapshot: their number, and an iterator of (id, lease, has ended) in the order of the ids.
 
-        Except for their `keys`, the leases stay valid while the store changes, and may be used in another thread.
+        Later changes of the store do not affect the returned leases, except for their `keys`. So the iterator may be used in
+        another thread.
         """
-        # Two lists are copied several times faster than a dictionary.
+        # Copy the ids and the leases as two lists, which is several times faster than copying the dictionary.
         parts = [(list(each), list(each.values()), [False] * len(each)) for each in (self._granted, self._expiring)]
         ended_ids = list(self._ended_ids)
         parts.append((ended_ids, list(map(self._ended.__getitem__, ended_ids)), [True] * len(ended_ids)))
         return len(self) + len(ended_ids), merge(*(zip(*part, strict=True) for part in parts), key=itemgetter(0))
 
     def create(self, index: int, lease: Lease) -> int:
-        """Add a lease that the entry with this index creates, and return its id."""
+        """Assign an id to a new lease, add the lease, and return the id. `index` is the index of the creating log entry."""
         lease_id = max(index, self.ahead_id + 1)
         lease_id += self.get(lease_id) is not None
         self.ahead_id = lease_id if lease_id > index else 0
@@ -131,7 +157,7 @@ class Leases:
         return lease_id
 
     def add(self, lease_id: int, lease: Lease) -> None:
-        """Add a lease whose id is above all others."""
+        """Add a lease under `lease_id`, which must be higher than all existing ids."""
         if lease.ends_without_keys:
             self._expiring[lease_id] = lease
             self._expiring_ids.add(lease_id)
@@ -163,13 +189,13 @@ class Leases:
         return len(ended.keys)
 
     def renew(self, lease: int) -> None:
-        """Give a lease that ends without keys its whole time to live again. Do nothing for others."""
+        """Restart the countdown of a lease that was created for keys with a time to live. Do nothing for other leases."""
         if lease in self._expiring:
             self._set_deadline(lease, NOT_STARTED)
             self.changes_count += 1
 
     def advance(self, time: AdvanceTime) -> None:
-        """Set the time, from which the time to live of new and renewed leases counts."""
+        """Set the store's time, and start the countdown of new and renewed TTL leases from this time."""
         self.deadlines.advance(time)
         for lease in self.deadlines.unstarted(_STARTED_COUNT):
             self._set_deadline(lease, time.time_ms + self._expiring[lease].ttl_seconds * 1000)
@@ -177,7 +203,8 @@ class Leases:
     def _set_deadline(self, lease: int, deadline_ms: int) -> None:
         old = self._expiring[lease]
         self._expiring[lease] = msgspec.structs.replace(old, deadline_ms=deadline_ms)
-        self.deadlines.add(lease, deadline_ms)  # First, because the time ends with the last deadline.
+        # Add the new deadline before removing the old deadline, because the store's time is reset when no deadline is left.
+        self.deadlines.add(lease, deadline_ms)
         self.deadlines.remove(lease, old.deadline_ms)
 
     def next_ended_keys(self, count: int) -> list[bytes]:
@@ -198,7 +225,7 @@ class Leases:
             found.keys[key] = None
 
     def detach(self, key: bytes, lease: int) -> None:
-        """Detach a key from a lease, which may have ended. Call `end_emptied` at the end of the command."""
+        """Detach a key from a lease, even if the lease has ended. The caller must call `end_emptied` after the whole command."""
         found = self.get(lease)
         if found is not None:
             found.keys.pop(key, None)
@@ -217,7 +244,7 @@ class Leases:
             del self.orphans[key]
 
     def end_emptied(self) -> None:
-        """End the leases that end without keys, and have none."""
+        """End the leases with `ends_without_keys` that lost their last key during the current command, and are still empty."""
         while self.emptied:
             lease = self.emptied.pop()
             if lease in self._expiring and not self._expiring[lease].keys:

@@ -1,13 +1,13 @@
-"""Ranges of keys in byte order. The `end` of a range is exclusive everywhere.
+"""Helpers for key ranges. Keys are sorted in byte order, and the `end` of a range is always exclusive.
 
-In commands it may be None, which stands for the single key `start`.
+In commands, `end` may be None, which selects only the key `start`.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-#: The `end` of a range that includes the last key.
+#: The special `end` of a range that has no upper bound.
 TO_THE_LAST: Final = b""
 
 
@@ -18,5 +18,5 @@ def prefix_end(prefix: bytes) -> bytes:
 
 
 def is_within(key: bytes, start: bytes, end: bytes | None) -> bool:
-    """Return whether the range of a command contains the key."""
+    """Return whether `key` is in the range `[start, end)`. If `end` is None, the range contains only the key `start`."""
     return key == start if end is None else start <= key and (end == TO_THE_LAST or key < end)

@@ -1,4 +1,4 @@
-"""The results of commands, and their JSON encoding. It is used in snapshots and between nodes."""
+"""The results of commands, and their JSON encoding, which is used in snapshots and in messages between nodes."""
 
 from __future__ import annotations
 
@@ -11,9 +11,12 @@ from hraft.kv.records import KeyValue, Record
 
 
 class Written(msgspec.Struct, tag_field="result", tag="written", frozen=True, gc=False, omit_defaults=True):
-    """The command was applied. `revision` is the revision after it. `changed_count` is 0 if it deleted a missing key.
+    """The result of a command that was applied.
 
-    After a Set, `create_revision` and `version` are those of the key.
+    `revision` is the store's revision after the command. `changed_count` is the number of changed keys, for example 0 after
+    deleting a missing key.
+
+    After a `Set`, `create_revision` and `version` describe the key that was set.
     """
 
     revision: int
@@ -23,7 +26,7 @@ class Written(msgspec.Struct, tag_field="result", tag="written", frozen=True, gc
 
 
 class Refused(msgspec.Struct, tag_field="result", tag="refused", frozen=True, gc=False):
-    """This version of the store does not support the command. Nothing was changed."""
+    """The result of a command that this version of the store does not support. Nothing was changed."""
 
     reason: str
 
@@ -36,10 +39,12 @@ _REJECTIONS: Final = {kind.code: kind for kind in Rejected.__subclasses__()}
 
 
 class NotDone(msgspec.Struct, tag_field="result", tag="not_done", frozen=True, gc=False):
-    """The command was rejected, and nothing was changed. `code` is the one of a subclass of `hraft.errors.Rejected`.
+    """The result of a command that was rejected. Nothing was changed.
 
-    `detail` is a message for users. Sessions store it, so it is part of the replicated state. Do not change the messages without
-    a new version of the store.
+    `code` is the error code of a subclass of `hraft.errors.Rejected`.
+
+    `detail` is a message for users. Sessions store results, so the message is part of the replicated state. Do not change these
+    messages without a new version of the store.
     """
 
     code: str
@@ -48,34 +53,43 @@ class NotDone(msgspec.Struct, tag_field="result", tag="not_done", frozen=True, g
     def error(self) -> HraftError:
         """Return the exception for the client."""
         kind = _REJECTIONS.get(self.code)
-        if kind and self.detail.endswith("delete them in parts"):  # The text in the store cannot change.
+        # The hint is appended here, because the stored `detail` is replicated state and must not change.
+        if kind and self.detail.endswith("delete them in parts"):
             return kind(f"{self.detail} with `hraft del --prefix PREFIX --in-parts`, which is not atomic")
         return kind(self.detail) if kind else CommandRefused(f"the leader rejected the command: {self.detail} ({self.code})")
 
 
 class PutDone(msgspec.Struct, tag_field="op", tag="put", frozen=True):
-    """The new record of the key, with its value only after an increment. `previous` is set if requested and the key existed."""
+    """The result of a put or an increment.
+
+    `record` is the key's new record. It contains the value only after an increment. `previous` is the old record, if the client
+    requested it and the key existed.
+    """
 
     record: Record
     previous: KeyValue | None = None
 
 
 class DeleteDone(msgspec.Struct, tag_field="op", tag="delete", frozen=True):
-    """The number of deleted keys. `previous` contains them if it was requested."""
+    """The result of a deletion. `previous` contains the deleted keys and their records if the client requested them."""
 
     deleted_count: int
     previous: tuple[KeyValue, ...] = ()
 
 
 class GetDone(msgspec.Struct, tag_field="op", tag="get", frozen=True):
-    """The first keys of a range in order, and the number of keys in the range. If only keys were requested, values are empty."""
+    """The result of a range read.
+
+    `pairs` contains the keys in order, up to the limit of the read. Their values are empty if the client requested only keys.
+    `count` is the number of keys in the whole range.
+    """
 
     pairs: tuple[KeyValue, ...]
     count: int
 
 
 class TransactionDone(msgspec.Struct, tag_field="op", tag="txn", frozen=True):
-    """The result of a nested transaction, as in Transacted."""
+    """The result of a nested transaction. The fields have the same meaning as in `Transacted`."""
 
     succeeded: bool
     results: tuple[OperationDone, ...]
@@ -87,8 +101,8 @@ OperationDone: TypeAlias = PutDone | DeleteDone | GetDone | TransactionDone
 class Transacted(msgspec.Struct, tag_field="result", tag="transacted", frozen=True):
     """The result of a transaction.
 
-    `succeeded` is true if all comparisons were true. `revision` is the revision after the transaction. `results` are those of
-    the operations that were executed.
+    `succeeded` is true if all comparisons were true. `revision` is the store's revision after the transaction. `results` contains
+    one result for each operation that was executed.
     """
 
     succeeded: bool
@@ -104,7 +118,7 @@ class LeaseGranted(msgspec.Struct, tag_field="result", tag="lease_granted", froz
 
 
 class LeaseEnded(msgspec.Struct, tag_field="result", tag="lease_ended", frozen=True, gc=False, omit_defaults=True):
-    """Leases have ended. `remaining_count` is the number of keys of ended leases that still have to be deleted."""
+    """The result of ending leases. `remaining_count` is the number of keys of ended leases that still await deletion."""
 
     revision: int
     deleted_count: int
@@ -133,7 +147,7 @@ def encode_result(result: Result) -> bytes:
 
 
 def decode_result(data: bytes) -> Result:
-    """Decode the result of `encode_result`. Raises BadMessage."""
+    """Decode the bytes that `encode_result` returned. Raise BadMessage if they are not a valid result."""
     try:
         return _decoder.decode(data)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
@@ -141,7 +155,10 @@ def decode_result(data: bytes) -> Result:
 
 
 def decode_result_or_json(data: bytes) -> object:
-    """Decode the result of a store, whose subclasses may also return other JSON values. Raises ValueError."""
+    """Decode `data` as a `Result` if possible, and otherwise as plain JSON. Raise ValueError if it is not JSON.
+
+    The fallback is needed because subclasses of the store may return other JSON values from `apply`.
+    """
     try:
         return decode_result(data)
     except BadMessage:
@@ -149,7 +166,10 @@ def decode_result_or_json(data: bytes) -> object:
 
 
 def result_of(value: object) -> Result:
-    """Return the result of a proposal, which is a Result from this node or JSON from another one. Raises BadMessage."""
+    """Convert the outcome of a proposed command to a `Result`. Raise BadMessage if that is not possible.
+
+    `value` is already a `Result` if it comes from this node. If it comes from another node, it is encoded or decoded JSON.
+    """
     if isinstance(value, Result):
         return value
     if isinstance(value, bytes):

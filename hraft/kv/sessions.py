@@ -1,8 +1,13 @@
-"""Client sessions for exactly-once writes (Section 6.3). They store results, which are returned if a client repeats a write.
+"""Client sessions, which make writes take effect exactly once (Section 6.3).
 
-The number and size of the results is limited. All nodes expire the same sessions and results, because only applied commands cause
-it. The user with the largest share loses first: the least recently used session, or results of the largest sessions. So a user
-with many sessions or large results does not affect others. A write whose result has expired is rejected and never applied again.
+A client gives each write in its session a serial number. The session stores the result of the write, and returns that result if
+the client retries the write. If the result has expired, the retry is rejected; the write is never applied again.
+
+The number and the size of the stored results are limited. Only applied commands trigger expiry, so all nodes expire the same
+sessions and results.
+
+When a limit is exceeded, the user who consumes the most is affected first: that user's least recently used session is closed, or
+results are dropped from that user's largest sessions. So a user with many sessions or large results does not affect other users.
 """
 
 from __future__ import annotations
@@ -19,12 +24,16 @@ from hraft.limits import DEFAULTS, StoreLimits
 
 #: Estimated memory of a result or a session in addition to its encoded size.
 _OVERHEAD_BYTES = 128
-#: If the results are too large, 1/32 of the limit is freed at once, because searching for the largest sessions is slow.
+#: When the stored results exceed their size limit, 1/32 of the limit is freed at once. This avoids frequent searches for the
+#: largest sessions, which are slow.
 _FREED_SHARE = 32
 
 
 class StoredResult(msgspec.Struct, frozen=True):
-    """The result of a write. `digest` is the hash of the command, to detect another command with the same serial."""
+    """The stored result of a write.
+
+    `digest` is the hash of the command. It detects a client that reuses a serial number for a different command.
+    """
 
     digest: bytes
     result: Result
@@ -32,10 +41,13 @@ class StoredResult(msgspec.Struct, frozen=True):
 
 
 class Session:
-    """A client session. `owner` is its user, or "" without authentication.
+    """A client session, with the results of its recent writes.
 
-    Serials up to `floor` have expired. All serials in `answers` are higher. `age` is the number of copies of all sessions that
-    were made before `answers` was created: a dictionary that a copy may contain is never changed.
+    `owner` is the user who opened the session, or "" without authentication. The results of all serial numbers up to `floor` have
+    expired, and `answers` contains the results of higher serial numbers.
+
+    `answers` is copy-on-write, because snapshots share it. `age` is the number of snapshots (calls of `Sessions.as_of_now`) that
+    had been taken when `answers` was created. If another snapshot was taken since then, `answers` is copied before it is changed.
     """
 
     __slots__ = ("age", "answers", "answers_bytes", "floor", "owner")
@@ -50,9 +62,9 @@ class Session:
 
 
 class _Share:
-    """The sessions of one user, least recently used first, and the size of their results.
+    """The sessions of one user, least recently used first, and the total size of their stored results.
 
-    `unused` has those without a write, the oldest first. It is used as a set.
+    `unused` contains the ids of the sessions that have had no write yet, oldest first. It is used as an ordered set.
     """
 
     __slots__ = ("answers_bytes", "sessions", "unused")
@@ -64,7 +76,7 @@ class _Share:
 
 
 class Sessions:
-    """All client sessions, least recently used first. The id of a session is the index of the entry that opened it."""
+    """All client sessions, least recently used first. A session's id is the index of the log entry that opened it."""
 
     def __init__(self, store_limits: StoreLimits = DEFAULTS) -> None:
         self._sessions: dict[int, Session] = {}
@@ -83,7 +95,7 @@ class Sessions:
         return None if session is None else session.owner
 
     def open(self, client: int, owner: str = "") -> None:
-        """Open a session. If there are too many, close another one."""
+        """Open a session with the id `client`. If that exceeds the session limit, close another session."""
         self.restore(client, 0, owner)
         if len(self._sessions) > self._limits.sessions_count:
             self.close(self._session_to_close(client))
@@ -104,7 +116,11 @@ class Sessions:
         return True
 
     def answer(self, client: int, serial: int, line: bytes) -> Result | None:
-        """Return the stored result of a write, or the reason to reject it. Return None if the write must be applied now."""
+        """Check whether a write is a retry. Return None if the write is new and must be applied now.
+
+        Otherwise, return the stored result of the write, or a `NotDone` with the reason to reject it. `line` is the encoded
+        command.
+        """
         session = self._sessions.get(client)
         if session is None:
             detail = f"session {client} does not exist or has expired; it is unknown whether the write was done"
@@ -123,14 +139,15 @@ class Sessions:
     def done(self, client: int, serial: int, line: bytes, result: Result) -> None:
         """Store the result of a write that was just applied.
 
-        Do nothing if the write removed its own session, either by closing it or by opening another one.
+        Do nothing if the write removed its own session. That happens if the write closed the session, or if it opened a new
+        session that evicted this session.
         """
         session = self._sessions.get(client)
         if session is None:
             return
         self.restore_answer(client, serial, _digest(line), result)
         if len(session.answers) > self._limits.session_answers_count:
-            lowest = session.floor + 1  # Clients use consecutive serials.
+            lowest = session.floor + 1  # Clients number their writes consecutively, so this is usually the lowest serial.
             self._expire(session, lowest if lowest in session.answers else min(session.answers))
         self._mark_used(client, session)
         while self._size_bytes > self._limits.sessions_bytes and any(share.answers_bytes for share in self._shares.values()):
@@ -169,13 +186,13 @@ class Sessions:
             sessions[client] = session
 
     def _own_answers(self, session: Session) -> dict[int, StoredResult]:
-        """Return the results of a session to change them."""
+        """Return the session's results for modification. Copy them first if a snapshot may share them."""
         if session.age != self._age:
             session.answers, session.age = session.answers.copy(), self._age
         return session.answers
 
     def _add_size(self, session: Session, size_bytes: int) -> None:
-        """Add `size_bytes`, which may be negative, to all sums of the size of results."""
+        """Add `size_bytes`, which may be negative, to the result size totals of the session, its owner and all sessions."""
         session.answers_bytes += size_bytes
         self._shares[session.owner].answers_bytes += size_bytes
         self._size_bytes += size_bytes
@@ -185,20 +202,22 @@ class Sessions:
         self._add_size(session, -self._own_answers(session).pop(serial).size_bytes)
 
     def _session_to_close(self, newest: int) -> int:
-        """Return the session to close when there are too many. It belongs to the user with the most sessions.
+        """Return the id of the session to evict when there are too many sessions.
 
-        Sessions without a write are closed first, then the least recently used one. The session `newest` is never closed.
+        The session is chosen among those of the user with the most sessions. Sessions that have had no write are chosen first,
+        and then the least recently used session. The session with the id `newest` is never chosen.
         """
         _, owner = max((len(share.sessions), owner) for owner, share in self._shares.items())
         sessions, unused = self._shares[owner].sessions, self._shares[owner].unused
-        if len(sessions) == 1:  # No user has more than one.
+        if len(sessions) == 1:  # Every user has only one session, so choose among the sessions of all users.
             sessions, unused = self._sessions, self._unused
         return next((client for client in unused if client != newest), next(iter(sessions)))
 
     def _expire_largest(self) -> None:
-        """Expire half of the results of the largest sessions of the user whose results are largest.
+        """Free memory by expiring stored results of the user whose results take the most space.
 
-        Stop when enough memory is free, or when another user's results are larger.
+        Go through that user's sessions, largest first, and halve the size of each session's results. Stop when enough memory is
+        free, or when another user's results take more space.
         """
         goal_bytes = self._limits.sessions_bytes - self._limits.sessions_bytes // _FREED_SHARE
         (_, owner), *others = nlargest(2, ((share.answers_bytes, owner) for owner, share in self._shares.items()))

@@ -1,6 +1,7 @@
-"""Users and their permissions. The store has those of the whole cluster, and each node can have more in a file (`hraft.auth`).
+"""Users and their permissions.
 
-Both contain one user per line of JSON, with hashes of the password and the tokens:
+The store holds the users of the whole cluster. Each node can define additional users in a file (see `hraft.auth`). In both
+places, a user is encoded as one line of JSON, with hashes of the password and the tokens:
 
     {"user":"ada","role":"admin","password":"scrypt$14$8$1$<salt>$<hash>"}
     {"user":"web","role":"write","tokens":["sha256$<hash>"],"keys":[{"prefix":"web/","access":"write"}]}
@@ -35,10 +36,12 @@ class Rule(msgspec.Struct, frozen=True):
 
 
 class User(msgspec.Struct, frozen=True, dict=True):
-    """A user. With None as the `rules`, the role applies to all keys; otherwise both the role and a rule must grant access.
+    """A user with a role, credentials, and optional rules that restrict access to some keys.
 
-    `password` and `tokens` are hashes, and do not appear in the representation of the object. `index` is that of the log entry
-    that last changed the user, or 0 for a user in a file.
+    If `rules` is None, the role applies to all keys. Otherwise, both the role and a rule must grant access.
+
+    `password` and `tokens` are hashes, and `repr` omits them. `index` is the index of the log entry that last changed the user,
+    or 0 for a user who is defined in a file.
     """
 
     name: str
@@ -52,21 +55,21 @@ class User(msgspec.Struct, frozen=True, dict=True):
         return f"User({self.name!r}, {self.role!r}, rules={self.rules!r}, index={self.index})"
 
     def is_at_least(self, role: Role) -> bool:
-        """Whether this user's role includes `role`. Does not consider access to keys."""
+        """Return whether this user's role is `role` or a higher role. This does not check the rules for keys."""
         return ROLES.index(self.role) >= ROLES.index(role)
 
     @cached_property
     def _prefixes(self) -> dict[Access, tuple[bytes, ...]]:
-        """The prefixes that grant each access. One request can have thousands of keys."""
+        """The key prefixes that grant each kind of access. They are cached, because one request can check thousands of keys."""
         rules = self.rules or ()
         writable = tuple(rule.prefix for rule in rules if rule.access == "write")
         return {"read": tuple(rule.prefix for rule in rules), "write": writable}
 
     def may(self, access: Access, start: bytes, end: bytes | None) -> bool:
-        """Whether the user has access to the key `start`, or to the whole range [start, end) if `end` is not None.
+        """Return whether the user has access to the key `start`, or to the whole range [start, end) if `end` is not None.
 
-        One rule must grant the whole range. The result does not depend on which keys exist, so that a rejected request does not
-        reveal them.
+        A single rule must cover the whole range. The result does not depend on which keys exist, so a rejected request reveals
+        nothing about the stored keys.
         """
         if access == "write" and not self.is_at_least("write"):
             return False
@@ -80,7 +83,7 @@ class User(msgspec.Struct, frozen=True, dict=True):
 
 
 def check_user(user: User) -> None:
-    """Raise ValueError for a user that must not be stored. The error contains no secrets."""
+    """Raise ValueError if the user is invalid and must not be stored. The error message contains no secrets."""
     check_name(user.name)
     if user.password is not None:
         password_parts(user.password)
@@ -96,18 +99,21 @@ _NAME = re.compile(r"[!-9;-~]{1,128}")
 
 
 def check_name(name: str) -> None:
-    """Raise ValueError if a user name is invalid. Colons separate name and password in HTTP Basic authentication."""
+    """Raise ValueError if a user name is invalid.
+
+    A name cannot contain a colon, because HTTP Basic authentication separates the name from the password with a colon.
+    """
     if not _NAME.fullmatch(name):
-        # The name is not shown, because it may be user:password.
+        # The message omits the name, because the caller may have passed "user:password" by mistake.
         raise ValueError("a user name must be 1 to 128 printable ASCII characters without spaces or colons")
 
 
 # --- hashes -----------------------------------------------------------------------------------------
 
 
-#: The highest accepted parameters, because a hash that is too expensive would block all logins.
+#: The highest accepted scrypt parameters. A password hash that is too expensive to verify would block all logins.
 _HIGHEST_LOG_N, _HIGHEST_R, _HIGHEST_P = 17, 16, 4
-#: The memory that scrypt needs for them.
+#: The memory that scrypt needs to hash a password with the highest accepted parameters.
 PASSWORD_HASH_BYTES: Final = 2 * 128 * 2**_HIGHEST_LOG_N * _HIGHEST_R
 
 _BASE64 = r"[A-Za-z0-9+/]{4,172}={0,2}"
@@ -116,7 +122,10 @@ _TOKEN = re.compile(r"sha256\$[0-9a-f]{64}")
 
 
 def password_parts(kept: str) -> tuple[int, int, int, bytes, bytes]:
-    """Return log2(N), r, p, the salt and the hash of a password hash. Raises ValueError, which does not contain the hash."""
+    """Parse a stored scrypt password hash, and return log2(N), r, p, the salt and the hash bytes.
+
+    Raise ValueError if the hash is invalid. The error message does not contain the hash.
+    """
     found = _PASSWORD.fullmatch(kept)
     if found is None:
         raise ValueError("the hash of a password is scrypt$N$r$p$salt$hash; create one with `hraft users passwd`")
@@ -134,7 +143,7 @@ def password_parts(kept: str) -> tuple[int, int, int, bytes, bytes]:
 
 
 def check_token_hash(kept: str) -> None:
-    """Raise ValueError if this is not a valid token hash. The error does not contain the hash."""
+    """Raise ValueError unless `kept` is a valid token hash. The error message does not contain the hash."""
     if not _TOKEN.fullmatch(kept):
         raise ValueError(
             "the hash of a token is sha256$ and 64 lowercase hexadecimal digits; create one with `hraft users token`"
@@ -145,7 +154,7 @@ def check_token_hash(kept: str) -> None:
 
 
 class RuleRecord(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
-    """The JSON of a rule."""
+    """The JSON representation of a rule."""
 
     access: Access
     prefix: Text = UNSET
@@ -153,7 +162,7 @@ class RuleRecord(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True)
 
 
 class UserRecord(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
-    """The JSON of a user."""
+    """The JSON representation of a user."""
 
     user: str
     role: Role
@@ -163,13 +172,13 @@ class UserRecord(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True)
 
 
 def fields_of(user: User) -> tuple[str, Role, str | None, list[str], list[RuleRecord] | UnsetType]:
-    """Return the fields of a UserRecord."""
+    """Return the field values that a `UserRecord` needs to represent this user, in the order of its fields."""
     rules = UNSET if user.rules is None else [RuleRecord(rule.access, *split(rule.prefix)) for rule in user.rules]
     return user.name, user.role, user.password, list(user.tokens), rules
 
 
 def user_of(record: UserRecord, index: int = 0) -> User:
-    """Return the user of a record. Raises ValueError as `check_user` does."""
+    """Convert a decoded JSON record to a `User`. Raise ValueError if `check_user` rejects the user."""
     rules = None if record.keys is UNSET else tuple(map(rule_of, record.keys))
     user = User(record.user, record.role, record.password, tuple(record.tokens), rules, index)
     check_user(user)
@@ -177,5 +186,5 @@ def user_of(record: UserRecord, index: int = 0) -> User:
 
 
 def rule_of(record: RuleRecord) -> Rule:
-    """Return the rule of a record. Raises ValueError without a prefix."""
+    """Convert a decoded JSON record to a `Rule`. Raise ValueError unless the record has exactly one prefix field."""
     return Rule(joined(record.prefix, record.prefix_base64), record.access)

@@ -1,7 +1,7 @@
-"""`POST /v1/batch`: several independent small requests in one HTTP request.
+"""`POST /v1/batch`: several small, independent requests in one HTTP request.
 
-This is no transaction. Each part takes the same way through `Api.answer` as if it had come alone. So it has its own permission
-check, Idempotency-Key, log entry, status, counters and line in the access log.
+A batch is not a transaction. Each request in it, called a *part*, goes through `Api.answer` as if it had been sent alone. So each
+part has its own permission check, Idempotency-Key, log entry, status, metrics and line in the access log.
 """
 
 from __future__ import annotations
@@ -28,18 +28,20 @@ from hraft.web.plans import Call
 from hraft.web.routing import Endpoint
 
 _EXAMPLE: Final = 'JSON like {"requests":[{"method":"GET","path":"/v1/kv/a"}]}'
-#: As in a request line or a header. A line break would forge lines of the access log.
+#: Paths and header values are restricted as in an HTTP request line or header. In particular, a line break in a path would let a
+#: client forge lines in the access log.
 _Target = Annotated[str, msgspec.Meta(pattern=r"^/[!-~]*$(?!\n)", max_length=16 * 1024)]
 _HeaderValue = Annotated[str, msgspec.Meta(max_length=1024)]
 _HEADER_NAMES: Final = {name: name.lower().encode() for name in ("If-Match", "If-None-Match", "Idempotency-Key")}
-#: The headers of the batch that also hold for its parts. The guard has checked the others.
+#: The headers of the batch request that are copied to each request in the batch. The other headers have already been checked for
+#: the batch as a whole.
 _SHARED_HEADERS: Final = (b"authorization",)
-#: Headers of a response that only concern a browser or a cache.
+#: Response headers that are omitted from the responses in a batch, because they only concern browsers and caches.
 _UNSHOWN_HEADERS: Final = (b"X-Content-Type-Options", b"Cache-Control")
 
 
 class BatchRequest(msgspec.Struct, forbid_unknown_fields=True, gc=False):
-    """One request. `path` is percent-encoded, and may have a query."""
+    """One request in a batch. `path` is percent-encoded, and may include a query string."""
 
     method: Literal["GET", "PUT", "DELETE", "POST"]
     path: _Target
@@ -55,7 +57,7 @@ class BatchBody(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class BatchResponse(msgspec.Struct, gc=False):
-    """The response to one request. Names of headers are in lowercase. A body that is not JSON is in base64."""
+    """The response to one request in a batch. Header names are lowercase. A body that is not JSON is in `body_base64`."""
 
     status: int
     headers: dict[str, str]
@@ -73,7 +75,11 @@ _decoder = msgspec.json.Decoder(BatchBody)
 
 
 class BatchApi:
-    """`api` returns the API that answers the parts. `memory` counts the responses that wait for the last one."""
+    """Runs batches of requests.
+
+    `api` returns the `Api` that handles each request in a batch. `memory` accounts for the finished responses, which are buffered
+    until the last request of their batch has finished.
+    """
 
     app = Klein()
 
@@ -84,7 +90,7 @@ class BatchApi:
     @app.route("/v1/batch", methods=["POST"])
     @Endpoint(READER, "Run independent small requests", body=BatchBody, responses={200: BatchDocument}, has_parts=True)
     def post(self, request: Request) -> Call[Response]:
-        """Begin all requests at once, and respond when the last one has ended. An invalid batch begins none."""
+        """Start all requests at once, and respond when all have finished. If the batch is invalid, no request is started."""
         NO_PARAMETERS.of(request)
         if len(request.body) > limits.BATCH_BYTES:
             detail = f"the body of a batch is limited to {limits.BATCH_BYTES} bytes, not {len(request.body)}; send smaller ones"
@@ -152,11 +158,14 @@ class _Batch:
         return size_bytes <= UNCOUNTED_BYTES or (size_bytes <= limits.BATCH_BYTES and self._memory.hold(self, size_bytes))
 
     def _response(self) -> Response:
-        self._memory.hold(self, 0)  # From here on, the connection counts it.
+        self._memory.hold(self, 0)  # Release the memory reservation. From here on, the connection accounts for the response.
         return json_response(BatchDocument(self._responses))
 
     def _cancel(self, _: object) -> None:
-        """The client has disconnected. A cancelled part responds at once, and the last one ends the batch."""
+        """Cancel the pending requests, because the client has disconnected.
+
+        Each cancelled request produces a response immediately, and the last of these responses completes the batch.
+        """
         for pending in list(self._pending.values()):
             pending.cancel()
 
@@ -171,6 +180,9 @@ def _document(response: Response) -> BatchResponse:
 
 @lru_cache(64)
 def _shown_headers(headers: tuple[Header, ...]) -> tuple[dict[str, str], bool]:
-    """Return the headers that many responses have in common, and whether their body is JSON."""
+    """Convert the constant headers of a response for use in a batch. Return them, and whether the body is JSON.
+
+    The result is cached, because many responses have the same constant headers.
+    """
     shown = {name.decode().lower(): value.decode("utf-8", "replace") for name, value in headers if name not in _UNSHOWN_HEADERS}
     return shown, dict(headers).get(b"Content-Type") in (JSON, CONTENT_TYPE)

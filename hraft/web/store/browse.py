@@ -21,7 +21,7 @@ from hraft.web.routing import Endpoint
 from hraft.web.store.kv import AFTER
 
 _SEPARATOR: Final = b"/"
-#: How much of each value is returned.
+#: The maximum number of bytes of each value that are returned as a preview.
 VALUE_BYTES: Final = 100
 _DEFAULT_COUNT: Final = 25
 
@@ -30,7 +30,7 @@ _BROWSE: Final = QueryParameters((PREFIX, AFTER, LIMIT, *FRESHNESS))
 
 
 class FolderDocument(KeyDocument, kw_only=True):
-    """All keys that begin with `key`, which ends with a slash."""
+    """A folder: all keys that begin with `key`, which ends with a slash."""
 
     keys_count: int
 
@@ -42,9 +42,9 @@ class PreviewDocument(RecordDocument, kw_only=True):
 
 
 class BrowseDocument(msgspec.Struct, kw_only=True):
-    """The folders and keys directly below a prefix. `next` is the position of the next page; null on the last page.
+    """A page of the folders and keys directly below a prefix.
 
-    `count` is the number of all keys with the prefix.
+    Pass `next` as `after` to get the next page; it is null on the last page. `count` is the number of all keys with the prefix.
     """
 
     folders: list[FolderDocument]
@@ -77,7 +77,7 @@ class BrowseApi:
 
 
 def _page(store: KeyValueStore, prefix: bytes, after: bytes | None, limit: int) -> BrowseDocument:
-    """Return one page. Each folder takes one look-up, however many keys it has."""
+    """Return one page of folders and keys. Each folder costs one lookup, regardless of how many keys it contains."""
     end = prefix_end(prefix)
     page = BrowseDocument(folders=[], kvs=[], count=store.count(prefix, end), revision=store.revision)
     position = prefix if after is None else max(prefix, _end_of(after, prefix))
@@ -99,13 +99,16 @@ def _page(store: KeyValueStore, prefix: bytes, after: bytes | None, limit: int) 
 
 
 def _end_of(entry: bytes, prefix: bytes) -> bytes:
-    """Return the first key after a folder or key. Below a prefix, only folders end with a slash."""
+    """Return the lowest possible key after `entry`, which is a key or a whole folder.
+
+    `entry` is a folder if it is longer than `prefix` and ends with a slash.
+    """
     is_folder = len(entry) > len(prefix) and entry.endswith(_SEPARATOR)
     return prefix_end(entry) if is_folder else entry + b"\0"
 
 
 def _preview(key: bytes, record: Record) -> PreviewDocument:
-    """Return a key with the first VALUE_BYTES of its value, without cutting a character of UTF-8."""
+    """Return a key with the first `VALUE_BYTES` bytes of its value, or slightly fewer to avoid splitting a UTF-8 character."""
     value, cut = record.value, VALUE_BYTES
     while len(value) > cut > VALUE_BYTES - 4 and value[cut] & 0xC0 == 0x80:
         cut -= 1

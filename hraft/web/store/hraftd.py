@@ -20,9 +20,10 @@ from hraft.web.permissions import READER, WRITER, Keys
 from hraft.web.plans import IDEMPOTENCY_KEY, LINEARIZABLE, LOCAL, Plan, Read, Write, once
 from hraft.web.routing import Endpoint
 
-#: Headers with an effect on writes.
+#: The headers that affect a write and that /key supports.
 _SUPPORTED = (IDEMPOTENCY_KEY,)
-#: Parameters with which a write would not do what its client expects, and what to do instead. Like hraftd, /key ignores others.
+#: The query parameters that /key rejects in a write, each with a hint at what to use instead. Ignoring them would silently do
+#: something other than the client expects. Like hraftd, /key ignores all other unknown parameters.
 _REFUSED = {
     **{name: CONSUL_PARAMETERS[name] for name in ("recurse", "cas", "acquire", "release")},
     "prefix": CONSUL_PARAMETERS["recurse"],
@@ -34,12 +35,15 @@ _MISSING = headers_of(TEXT, (b"X-Hraft-Exists", b"false"))
 
 
 class KeyApi:
-    """The key-value API of hraftd. A path without a key has routes, too, so that the error can say what is missing."""
+    """The key-value API of hraftd.
+
+    The path /key without a key has routes, too, so that the error response can explain that the key is missing.
+    """
 
     app = Klein()
 
     def __init__(self, forward: bool) -> None:
-        """`forward`: followers forward writes to the leader."""
+        """If `forward` is true, a follower forwards writes to the leader."""
         self._forward = forward
 
     @app.route("/key", methods=["GET"])
@@ -95,7 +99,7 @@ def _large(key: str, value: bytes) -> Steps[Response]:
     yield
     if value.isascii():
         return Response(200, _EXISTS, go_json({key: value.decode()}))
-    # Bytes that are not text take long to replace.
+    # Decode the value in chunks, and yield between them, because replacing invalid UTF-8 sequences is slow.
     decoder, parts = codecs.getincrementaldecoder("utf-8")("replace"), [b'{%b:"' % go_json(key)]
     for start in range(0, len(value), STEP_BYTES):
         parts.append(go_json(decoder.decode(value[start : start + STEP_BYTES], start + STEP_BYTES >= len(value)))[1:-1])
@@ -104,12 +108,12 @@ def _large(key: str, value: bytes) -> Steps[Response]:
 
 
 def _done(result: Result) -> Response:
-    """Return the empty response of hraftd to a write."""
+    """Return the empty response that hraftd sends after a write."""
     return DONE
 
 
 def _text(name: bytes) -> str:
-    """Return the key of a path: everything after /key/, including slashes. Raise Problem if it is invalid."""
+    """Decode the key from the URL path: everything after /key/, including slashes. Raise Problem if the key is invalid."""
     try:
         key = name.decode()
     except UnicodeDecodeError as error:

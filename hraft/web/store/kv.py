@@ -70,7 +70,7 @@ _GET: Final = QueryParameters((*FRESHNESS, RAW, REVISION_READ), (IF_NONE_MATCH,)
 _PUT: Final = QueryParameters((LEASE, TTL, PREV, REDIRECT), (IF_MATCH, IF_NONE_MATCH, IDEMPOTENCY_KEY))
 _DELETE: Final = QueryParameters((PREV, REDIRECT), (IF_MATCH, IDEMPOTENCY_KEY))
 
-#: Values are arbitrary bytes, and browsers must not guess their type.
+#: Raw values are sent as application/octet-stream, because they are arbitrary bytes and browsers must not guess their type.
 _RAW_HEADERS = headers_of(b"application/octet-stream", caching=REVALIDATE)
 _JSON_HEADERS = headers_of(JSON, caching=REVALIDATE)
 
@@ -108,7 +108,11 @@ class KeyValueApi:
             return rendered(store, store.get(key)) if revision is None else earlier(store, revision)
 
         def earlier(store: KeyValueStore, revision: int) -> Steps[Response]:
-            """Steps count for the share of a turn, even if they never pause."""
+            """Read the key as it was at a past revision.
+
+            This is a generator even though it may never pause, so that its run time counts toward the time budget of the event
+            loop iteration.
+            """
             _check_history(store, revision)
             response = rendered(store, store.get_at(revision, key))
             return response if isinstance(response, Response) else (yield from response)
@@ -145,7 +149,7 @@ class KeyValueApi:
                 raise bad("pass either a lease or a ttl, which creates a lease for this key")
             put = msgspec.structs.replace(put, ttl_seconds=ttl_seconds, owner=request.user)
         compare = comparisons(request, key)
-        # The usual request. A transaction would take four times as long to apply.
+        # Most requests have no conditions or options. They use `Set`, because a transaction takes four times as long to apply.
         is_plain = not compare and put == Put(key, request.body)
         command = Set(key, request.body) if is_plain else _conditional(compare, key, put)
 
@@ -182,7 +186,10 @@ class KeyValueApi:
         may_be_part=True,
     )
     def increment(self, request: Request, key: bytes) -> Plan[Response]:
-        """Return the record with the sum. Not a PUT, which proxies repeat."""
+        """Add to the integer in a key, and return the record with the sum.
+
+        The method is POST, because an increment is not idempotent, and proxies retry PUT requests.
+        """
         key, query = checked_key(key), _INCREMENT.of(request)
         if request.body:
             raise bad("an increment has no body: pass the number as ?by=")
@@ -226,14 +233,14 @@ class KeyValueApi:
 
 
 def _large_record(key: bytes, record: Record, revision: int) -> Steps[Response]:
-    """Render the response to a read at this revision of the store."""
+    """Build the response for a large value in a separate step. `revision` is the store's revision at the time of the read."""
     yield
     headers = etag(record.mod_revision), (REVISION, b"%d" % revision)
     return Response(200, _JSON_HEADERS, encode(record_document(key, record)), headers)
 
 
 def _check_history(store: KeyValueStore, revision: int) -> None:
-    """Raise Problem unless the store knows its keys at this revision."""
+    """Raise Problem if `revision` is in the future, or older than the store's history."""
     if revision > store.revision:
         raise unknown_revision(revision, store.revision)
     if revision < store.oldest_revision:
@@ -243,12 +250,15 @@ def _check_history(store: KeyValueStore, revision: int) -> None:
 
 
 def _conditional(compare: tuple[Compare, ...], key: bytes, operation: Put | DeleteRange) -> Transaction:
-    """Return a transaction that carries out the operation if all comparisons are true, and else reads the key."""
+    """Return a transaction that executes `operation` if all comparisons are true, and otherwise reads the key."""
     return Transaction(compare, (operation,), (GetRange(key),) if compare else ())
 
 
 def _first(result: Result, key: bytes) -> tuple[int, Any]:
-    """Return the revision and the result of the operation. Raise Problem (412) if its condition did not hold."""
+    """Return the revision and the operation's result from the result of a transaction with a single operation.
+
+    Raise Problem (412) if the transaction's condition was false.
+    """
     assert isinstance(result, Transacted)
     operation = result.results[0]
     if result.succeeded:
@@ -266,7 +276,7 @@ def _first(result: Result, key: bytes) -> tuple[int, Any]:
 
 
 def checked_key(key: bytes) -> bytes:
-    """Return the key of a path. Raise Problem if it is empty or too long."""
+    """Validate and return a key that was taken from the URL path. Raise Problem if the key is empty or too long."""
     if not key:
         raise bad_key("the key is missing from the path; use /v1/kv/NAME, or /v1/kv for all keys")
     if len(key) > limits.KEY_BYTES:
@@ -294,7 +304,7 @@ _RECORD_BYTES: Final = 100
 
 
 class PageDocument(msgspec.Struct, kw_only=True):
-    """Keys in byte order. `next` is the position of the next page; null on the last page.
+    """A page of keys in byte order. Pass `next` as `after` to get the next page; it is null on the last page.
 
     `count` is the number of keys in the whole range.
     """
@@ -341,7 +351,7 @@ class ListingApi:
     @app.route("/v1/kv", methods=["DELETE"])
     @Endpoint(WRITER, "Delete a range of keys", _DELETE_RANGE, None, {200: DeletedDocument}, ("too_many_keys",))
     def delete(self, request: Request) -> Plan[Response]:
-        """Delete all keys of a range in one step."""
+        """Delete all keys of a range atomically."""
         query = _DELETE_RANGE.of(request)
         start, end = range_to_delete(query)
 
@@ -357,7 +367,10 @@ class ListingApi:
 
 
 class _Page:
-    """Iterates over the records of one page: at least one record, so that the client makes progress."""
+    """Iterates over the records that fit into one page.
+
+    The first record is included even if it exceeds the page's size limit, so that the client always makes progress.
+    """
 
     def __init__(self, found: Iterator[tuple[bytes, Record]], limit: int, keys_only: bool) -> None:
         self._found = found

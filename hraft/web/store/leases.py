@@ -1,6 +1,7 @@
-"""/v1/leases, /v1/ttl and /v1/sessions: leases, which delete their keys when they expire, and client sessions for safe retries.
+"""The routes /v1/leases, /v1/ttl and /v1/sessions.
 
-The leader keeps the time of leases (`hraft.server.lease_expiry`).
+A lease deletes its keys when it expires. The leader tracks the remaining time of leases (see `hraft.server.lease_expiry`). A
+client session makes it safe to retry writes.
 """
 
 from __future__ import annotations
@@ -45,7 +46,10 @@ class LeaseTimes(Protocol):
 
 
 class LeaseClock(Protocol):
-    """Renews leases and returns their remaining time. Deferreds fire with LeaseTimes, or fail with errors of `hraft.errors`."""
+    """Renews leases and looks up their remaining time.
+
+    The returned Deferreds fire with `LeaseTimes`, or fail with an exception from `hraft.errors`.
+    """
 
     @property
     def clock(self) -> IReactorTime: ...
@@ -56,7 +60,7 @@ class LeaseClock(Protocol):
 
 
 class LeaseBody(msgspec.Struct, forbid_unknown_fields=True):
-    """The body of a grant."""
+    """The request body for creating a lease. `ttl` is the lifetime of the lease in seconds."""
 
     ttl: Annotated[int, msgspec.Meta(ge=1, le=limits.LEASE_TTL_SECONDS)]
 
@@ -75,14 +79,14 @@ class TimesDocument(GrantedDocument):
 
 
 class LeaseDocument(TimesDocument):
-    """The first keys of a lease, in order, as strings or `{"base64":"..."}`; and the total number."""
+    """A lease with its first keys in order, as strings or `{"base64":"..."}`. `keys_count` is its total number of keys."""
 
     keys: list[str | dict[str, bytes]]
     keys_count: int
 
 
 class TtlDocument(KeyDocument):
-    """The time to live of a key and the seconds that are left of it; null for a key that does not expire."""
+    """The time to live of a key and its remaining time, in seconds. Both are null for a key that does not expire."""
 
     ttl: int | None = None
     remaining: float | None = None
@@ -95,7 +99,7 @@ class ListedDocument(GrantedDocument):
 
 
 class LeasesDocument(msgspec.Struct):
-    """Active leases in the order of their ids. `next` is the position of the next page; null on the last page."""
+    """A page of active leases, ordered by id. Pass `next` as `after` to get the next page; it is null on the last page."""
 
     leases: list[ListedDocument]
     next: int | None = None
@@ -153,7 +157,7 @@ class LeaseApi:
     @app.route("/v1/leases/<id>", methods=["GET"])
     @Endpoint(READER, "A lease, its remaining time and its keys", responses={200: LeaseDocument}, problems=("lease_not_found",))
     def get(self, request: Request, id: bytes) -> Plan[Response]:  # noqa: A002 (its name in OpenAPI)
-        """Return a lease with its first keys."""
+        """Return a lease with its remaining time and the first page of its keys."""
         NO_PARAMETERS.of(request)
         lease = number_in(id, "lease")
         touches = (OfLease(lease, shows_keys=True),)
@@ -174,14 +178,14 @@ class LeaseApi:
     @app.route("/v1/ttl/<path:key>", methods=["GET"])
     @Endpoint(READER, "The time until a key expires", responses={200: TtlDocument}, problems=("key_not_found",), may_be_part=True)
     def ttl(self, request: Request, key: bytes) -> Plan[Response]:
-        """Return the time of a key's lease. It does not matter whose lease that is."""
+        """Return the time to live and the remaining time of a key's lease, regardless of which user owns the lease."""
         NO_PARAMETERS.of(request)
         document = TtlDocument(*split(checked_key(key)))
 
         async def ask(lease: int) -> Plan[Response]:
             try:
                 times: LeaseTimes = await self._clock.times(lease)
-            except LeaseNotFound:  # The key has just expired, or was set again.
+            except LeaseNotFound:  # The key has just expired, or it was overwritten. Read it again to find out which.
                 return Read(touches, partial(answer, ended_lease=lease))
             document.ttl, document.remaining = times.ttl_seconds, times.remaining_seconds
             return json_response(document)
@@ -192,7 +196,8 @@ class LeaseApi:
                 raise key_not_found(key)
             lease = store.lease(record.lease)
             if ended_lease and lease is not None and lease.ends_without_keys and record.lease > ended_lease:
-                # It got this time during the request. Asking again would never end for a key that is set all the time.
+                # The key was given a new time to live during this request, so report that time as fully remaining. Querying the
+                # leader again would loop forever for a key that is overwritten continually.
                 document.ttl = document.remaining = lease.ttl_seconds
                 return json_response(document)
             return Call(lambda _: ask(record.lease)) if record.lease else json_response(document)
@@ -226,7 +231,8 @@ def _key_document(key: bytes) -> str | dict[str, bytes]:
 
 # --- client sessions --------------------------------------------------------------------------------
 #
-# A retried write is carried out once if its Idempotency-Key has the client id of a session and the same serial.
+# The Idempotency-Key of a write consists of the client id of a session and a serial number. A write that is retried with the same
+# Idempotency-Key is executed only once.
 
 
 class SessionDocument(msgspec.Struct):

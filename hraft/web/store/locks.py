@@ -1,4 +1,7 @@
-"""/v1/locks: who holds which lock, for `hraft lock --show` and the dashboard. Locks are keys with a lease (`hraft.lock_keys`)."""
+"""/v1/locks: lists locks and their holders, for `hraft lock --show` and the dashboard.
+
+Each client that holds or waits for a lock has a key with a lease (see `hraft.lock_keys`). These keys form the lock's queue.
+"""
 
 from __future__ import annotations
 
@@ -27,14 +30,16 @@ LIMIT: Final = Number("limit", "maximum number of holders", lowest=1, highest=li
 _LIST: Final = QueryParameters((PREFIX, LIMIT, *FRESHNESS))
 #: The create_revision, the key and the lease of a client in the queue for a lock.
 _Entry: TypeAlias = tuple[int, bytes, int]
-#: Keys or names in one step.
+#: The number of keys or lock names that are processed in one step, before other work can run.
 STEP_KEYS_COUNT = 500
 
 
 class LockDocument(KeyDocument, kw_only=True):
-    """A holder of a lock, or the winner of an election. `key` is the key of the holder, and `fence` its create_revision.
+    """A holder of a lock, or the winner of an election.
 
-    A lock with a limit has one document for each holder, all with the same `waiting_count`.
+    `key` is the holder's key. `fence` is the fencing token, which is the `create_revision` of that key.
+
+    A lock that allows several holders has one document for each holder, all with the same `waiting_count`.
     """
 
     name: Text
@@ -47,7 +52,7 @@ class LockDocument(KeyDocument, kw_only=True):
 
 
 class LocksDocument(msgspec.Struct):
-    """The first holders, ordered by the names of their locks. `count` is the number of all holders of locks with the prefix."""
+    """Lock holders up to the limit, ordered by lock name. `count` is the total number of holders of locks with the prefix."""
 
     locks: list[LockDocument]
     count: int
@@ -75,7 +80,7 @@ class LockApi:
 
 
 class _Pace:
-    """Ends a step after so many keys, to however many queues they belong."""
+    """Counts processed keys across all lock queues, and yields to other work after every `STEP_KEYS_COUNT` keys."""
 
     def __init__(self) -> None:
         self._keys_count = 0
@@ -88,9 +93,13 @@ class _Pace:
 
 
 def _listed(store: KeyValueStore, prefix: bytes, limit: int) -> Steps[Response]:
-    """Render the locks. The store may change between two steps, so a lock may already have another holder."""
+    """Build the response that lists the holders of the locks with this prefix.
+
+    The store may change whenever this generator yields, so a listed lock may already have another holder.
+    """
     revision, pace = store.revision, _Pace()
-    # Most locks have a single key. Unless they are listed, they are only counted, and need neither a record nor an object.
+    # Most locks have a single key. If such a lock is not in the response, it only has to be counted. So store just the first key
+    # of each lock, without its record, and create a list only for locks with several keys.
     first_keys: dict[Kind, dict[bytes, bytes]] = {kind: {} for kind in get_args(Kind)}
     long_queues: dict[tuple[bytes, Kind], list[bytes]] = {}
     for number, (key, lease) in enumerate(_candidates(store, prefix), 1):
@@ -116,9 +125,12 @@ def _listed(store: KeyValueStore, prefix: bytes, limit: int) -> Steps[Response]:
 
 
 def _candidates(store: KeyValueStore, prefix: bytes) -> Iterator[tuple[bytes, int]]:
-    """Yield at least the keys with this prefix that have a granted lease, each with that lease; others may have lease 0.
+    """Yield (key, lease id) for each key that may be a lock key with this prefix.
 
-    This visits the keys with the prefix or the leases, whichever are fewer.
+    This includes every key that has the prefix and a lease that a client has requested, as opposed to a time to live. Other keys
+    may be yielded as well, some with the lease id 0, so the caller must check both the prefix and the lease.
+
+    The function scans either the keys with the prefix or the requested leases, whichever are fewer.
     """
     end = prefix_end(prefix)
     if (count := store.count(prefix, end)) <= store.granted_leases_count:
@@ -128,7 +140,8 @@ def _candidates(store: KeyValueStore, prefix: bytes) -> Iterator[tuple[bytes, in
         return
     for lease in store.leases_after(0, expiring_count=0):
         found = store.lease(lease)
-        # A lease without keys counts for the length of a step, too.
+        # For a lease without keys, yield an empty dummy key. The caller pauses after a number of items, so this keeps a long run
+        # of empty leases from blocking the event loop.
         for key in tuple(found.keys) if found is not None and found.keys else (b"",):
             yield key, lease
 
@@ -143,7 +156,7 @@ def _lowest(names: Iterator[bytes], count: int) -> Steps[list[bytes]]:
 
 
 def _holders(store: KeyValueStore, kind: Kind, keys: list[bytes], pace: _Pace) -> Steps[tuple[list[_Entry], int]]:
-    """Return the holders among the keys of one queue in order, and the number of those who wait."""
+    """Return the holders of a lock in order, and the number of waiters. `keys` are the keys of all its holders and waiters."""
     first: list[_Entry] = []
     count = 0
     for place in range(0, len(keys), STEP_KEYS_COUNT):

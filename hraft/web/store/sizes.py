@@ -25,24 +25,29 @@ from hraft.web.plans import FRESHNESS, Plan, Read, freshness
 from hraft.web.routing import Endpoint
 from hraft.web.store.kv import AFTER
 
-#: The keys that one request visits, and the groups that it returns. Other large responses wait for it.
+#: The maximum number of keys that one request visits. It is limited because other large responses wait for this request.
 PAGE_KEYS_COUNT: Final = 10_000
+#: The maximum number of groups that one request returns.
 PAGE_GROUPS_COUNT: Final = 2_000
-#: The beginning that the keys of a group share: a folder, or else the first word of names such as session-17 and job42.
+#: Matches the part of a key that names its group. This is the next folder, up to a slash or colon. If the key has no folder, it
+#: is the first word: "session-" for session-17, and "job" for job42.
 _GROUP: Final = re.compile(rb".[^/:]*[/:]|.[^-_.0-9]*[-_.]?|", re.DOTALL)
 
 _SIZES: Final = QueryParameters((PREFIX, AFTER, *FRESHNESS))
 
 
 class GroupDocument(KeyDocument, kw_only=True):
-    """Keys that begin with `key`, and their size as the quota counts it. For a single key, `key` is that key."""
+    """A group of keys that begin with `key`, and their size as counted toward the quota.
+
+    If the group has only one key, `key` is that complete key.
+    """
 
     keys_count: int
     size_bytes: int
 
 
 class SizesDocument(msgspec.Struct, kw_only=True):
-    """The groups of the next keys. A group can continue on later pages. `next` is null on the last page."""
+    """A page of key groups. A group can continue on later pages. `next` is null on the last page."""
 
     groups: list[GroupDocument]
     next: Text | None = None
@@ -76,7 +81,10 @@ class SizesApi:
 
 
 def _readable_parts(prefix: bytes, user: User | None) -> list[bytes]:
-    """Return the prefixes within this one that the user may read, in order. Without any, return it, and the guard refuses."""
+    """Return the sorted prefixes that cover the keys below `prefix` that the user may read.
+
+    If the user may read none of these keys, return `[prefix]`, so that the permission check rejects the request.
+    """
     if user is None or user.may("read", prefix, prefix_end(prefix)):
         return [prefix]
     parts: list[bytes] = []
@@ -109,7 +117,7 @@ def _page(store: KeyValueStore, prefixes: Sequence[bytes], after: bytes | None) 
 
 
 def _named_records(store: KeyValueStore, prefixes: Sequence[bytes], after: bytes | None) -> Iterator[tuple[bytes, bytes, Record]]:
-    """Yield the next keys with the name of their group."""
+    """Yield (group name, key, record) for the keys after `after`, up to `PAGE_KEYS_COUNT` keys for each prefix."""
     for prefix in prefixes:
         start = prefix if after is None else max(prefix, after + b"\0")
         for key, record in store.range_as_of_now(start, prefix_end(prefix), PAGE_KEYS_COUNT):

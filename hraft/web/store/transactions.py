@@ -47,7 +47,7 @@ _PARAMETERS: Final = QueryParameters((REDIRECT,), (IDEMPOTENCY_KEY,))
 _EXAMPLE: Final = (
     'JSON like {"compare":[{"key":"a","target":"version","version":0}],"then":[{"put":{"key":"a","value":"1"}}],"else":[]}'
 )
-#: Members of all JSON objects in a body. The largest transaction has fewer.
+#: The maximum total number of JSON object members in a request body. The largest valid transaction has fewer members.
 _MEMBERS_COUNT: Final = 4_000
 
 _Number: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
@@ -59,9 +59,9 @@ _Positive: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=2**63 - 1)]
 
 
 class CompareBody(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
-    """A comparison for a key, for all keys with a prefix, or for the range from `start` to before `end`.
+    """A comparison for one key, for all keys with a prefix, or for the keys from `start` up to but excluding `end`.
 
-    `key` with an `end` is the same as `start`.
+    If `key` is combined with `end`, `key` means the same as `start`.
     """
 
     key: Text = UNSET
@@ -125,7 +125,7 @@ class PutBody(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class IncrementBody(msgspec.Struct, forbid_unknown_fields=True):
-    """Add to the whole number in a key. `ttl` applies if the key does not expire yet."""
+    """Add `by` to the integer in a key. `ttl` applies only if the key has no lease or time to live yet."""
 
     key: Text = UNSET
     key_base64: Base64 = UNSET
@@ -149,7 +149,7 @@ class _RangeBody(msgspec.Struct, forbid_unknown_fields=True):
     end_base64: Base64 = UNSET
 
     def range(self) -> tuple[bytes, bytes | None]:
-        """Return the start and end of the range, as in `hraft.kv.commands`."""
+        """Return the start and the exclusive end of the selected key range. The end is None for a single key."""
         key, prefix = optional(self.key, self.key_base64), optional(self.prefix, self.prefix_base64)
         start, end = optional(self.start, self.start_base64), optional(self.end, self.end_base64)
         for bound in (prefix, start, end):
@@ -164,7 +164,7 @@ class _RangeBody(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class DeleteBody(_RangeBody, forbid_unknown_fields=True):
-    """Delete keys; every key in the store only if `all` is true."""
+    """Delete a key or a range of keys. Deleting every key in the store requires `all` to be true."""
 
     prev: bool = False
     all: bool = False
@@ -177,7 +177,7 @@ class DeleteBody(_RangeBody, forbid_unknown_fields=True):
 
 
 class GetBody(_RangeBody, forbid_unknown_fields=True):
-    """Read keys at this point of the transaction."""
+    """Read keys. The result includes the changes of the preceding operations in the transaction."""
 
     limit: _Positive | None = None
     keys_only: bool = False
@@ -187,7 +187,7 @@ class GetBody(_RangeBody, forbid_unknown_fields=True):
 
 
 class OperationBody(msgspec.Struct, forbid_unknown_fields=True):
-    """Exactly one operation."""
+    """An operation of a transaction. Exactly one of the fields must be set."""
 
     put: PutBody | UnsetType = UNSET
     increment: IncrementBody | UnsetType = UNSET
@@ -232,7 +232,7 @@ class DeleteResult(msgspec.Struct):
 
 
 class GetResult(msgspec.Struct):
-    """The first keys of the range, and their total number."""
+    """The keys that were read, up to the limit, and the number of keys in the whole range."""
 
     kvs: list[RecordDocument]
     count: int
@@ -300,7 +300,10 @@ class TransactionApi:
 
 
 def transaction_of(body: bytes, user: str = "") -> Transaction:
-    """Decode and check a transaction, whose new leases belong to the user. Raise Problem if it is invalid."""
+    """Decode and validate the transaction in a request body. Raise Problem if it is invalid.
+
+    `user` becomes the owner of any leases that the transaction creates.
+    """
     if members_count(body) > _MEMBERS_COUNT:
         raise _too_large("the transaction has too many comparisons and operations")
     wanted = decoded(_decoder, body, _EXAMPLE)

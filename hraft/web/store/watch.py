@@ -34,10 +34,11 @@ _PARAMETERS: Final = QueryParameters((KEY, *RANGE, SINCE, PREV, LEVEL), (b"accep
 
 @dataclass(frozen=True, slots=True)
 class WatchRequest:
-    """Parameters of a watch.
+    """The parsed parameters of a watch request.
 
-    `since`: send the changes after this revision; None: only new changes.
-    `is_stale`: start from this node's latest revision, without a request to the leader.
+    The watch receives the changes after the revision `since`, or only new changes if `since` is None.
+
+    If `is_stale` is true, the watch starts from this node's latest revision, without a request to the leader.
     """
 
     filter: WatchFilter
@@ -46,7 +47,7 @@ class WatchRequest:
 
 
 def watch_request(request: Request) -> WatchRequest:
-    """Parse a request for a watch. Raise Problem for a bad one."""
+    """Parse a watch request. Raise Problem if it is invalid."""
     query = _PARAMETERS.of(request)
     start, end = _range(query)
     watch_filter = WatchFilter(start, end, PREV.of(query), _form(request.header(b"accept")))
@@ -56,7 +57,7 @@ def watch_request(request: Request) -> WatchRequest:
 
 
 def _range(query: Query) -> tuple[bytes, bytes | None]:
-    """Return the range to watch, as in `hraft.kv.commands`; by default all keys."""
+    """Return the start and end of the key range to watch, by default all keys. The end is None for a single key."""
     key = KEY.of(query)
     if key is None:
         return range_of(query, may_be_all=True)
@@ -68,7 +69,10 @@ def _range(query: Query) -> tuple[bytes, bytes | None]:
 
 
 def _form(accept: bytes | None) -> Form:
-    """Return the supported type that an Accept header prefers, the first of equal ones; by default server-sent events."""
+    """Return the stream format that an Accept header prefers, or server-sent events by default.
+
+    If both formats have the same weight, return the format that the header lists first.
+    """
     best, best_quality = Form.EVENTS, 0.0
     for kind in (accept or b"").lower().split(b","):
         named, _, parameters = kind.partition(b";")
@@ -79,7 +83,7 @@ def _form(accept: bytes | None) -> Form:
 
 
 def _quality(parameters: bytes) -> float:
-    """Return the weight `q` among the parameters of a type (RFC 9110, Section 12.4.2), which is 1 by default."""
+    """Return the weight `q` from the parameters of a media type (RFC 9110, Section 12.4.2). The default is 1."""
     found = re.search(rb"(?:^|;)[ \t]*q=(0(?:\.[0-9]{0,3})?)[ \t]*(?:;|$)", parameters)
     return float(found[1]) if found else 1.0
 
@@ -108,7 +112,7 @@ class WatchApi:
         problems=("compacted", "too_many_watchers"),
     )
     def get(self, request: Request) -> Plan[Response]:
-        """Begin a watch once this node has the revision to start from."""
+        """Start a watch, after waiting if necessary until this node has applied the revision at which the watch starts."""
         watch = watch_request(request)
 
         async def ask(node: NodeService) -> Response:
@@ -116,7 +120,8 @@ class WatchApi:
             if watch.is_stale:
                 check_caught_up(node)
             elif watch.since is None or watch.since > self._store().revision:
-                # Only the leader knows the latest revision, and whether there is one that this node does not have yet.
+                # Catch up with the leader first. This node may lag behind, so it cannot determine by itself what the latest
+                # revision is, or whether the revision `since` exists.
                 await node.confirm_read()
             self.hub.check(watch.since)
             return Response(200, event_stream_headers(watch.filter.form.value), stream=begin)

@@ -1,12 +1,14 @@
-"""Sends changes of keys to watchers: each watcher gets every change that matches its filter, once and in order.
+"""Sends changes of keys to watchers. Each watcher receives every change that matches its filter, once and in order.
 
-Watchers with equal filters form a group and are sent the same bytes. When a client reads too slowly, its watcher leaves the group
-and keeps only its position: the last revision that was sent to it. When the client reads again, the watcher gets the missing
-changes from the store's history, a portion at a time, and rejoins its group. So there are no queues per watcher.
+Watchers with equal filters form a *group*, and are sent the same bytes. When a client reads too slowly, its watcher leaves the
+group and keeps only its *position*: the last revision that was sent to it. When the client reads again, the watcher receives the
+missed changes from the store's history, a portion at a time, and then rejoins its group. So no watcher needs a message queue.
 
-New changes are sent in *rounds*, which can pause after any watcher. Meanwhile, watchers can leave their groups, but none joins.
+New changes are sent in *rounds*. A round sends a batch of revisions to all groups, and can pause after any watcher to let other
+work run. During a round, watchers can leave their groups, but no watcher joins a group.
 
-Many watchers may share an *outlet*, such as a stream of gRPC. When it has room again, they continue one after the other.
+Many watchers may share one write buffer, called an *outlet*, for example a gRPC stream. When a full outlet drains, its watchers
+continue one after the other.
 """
 
 from __future__ import annotations
@@ -34,17 +36,20 @@ from hraft.long_work import LongWork, Steps
 from hraft.turn_share import CATCH_UP_TURN_SECONDS, WATCH_TURN_SECONDS
 from hraft.web.bodies import KeyDocument, RecordDocument, fill, record_document
 
-#: Changed keys in one round, or in one portion for a lagging watcher. A larger revision has its own.
+#: The number of events (changed keys) after which a delivery round, or one portion for a lagging watcher, ends. A revision is
+#: never split: a revision with more events ends its round, and is a portion of its own.
 WATCH_ROUND_EVENTS_COUNT = 1000
-#: The same for their keys and values.
+#: The total size of the events, with their keys and values, after which a delivery round ends.
 WATCH_ROUND_BYTES = 256 * 1024
-#: The next round waits as long as the last one took, but at most for this time. So changes that come fast share a round.
+#: The longest pause between two delivery rounds. After a round, the hub waits as long as that round took, up to this limit. So
+#: changes that arrive in quick succession are sent together in one round.
 WATCH_REST_SECONDS = 0.05
-#: Revisions that a lagging watcher skips at once if none of its keys has changed in them.
+#: The number of revisions in a block. A lagging watcher skips a whole block if none of its keys changed in that block.
 WATCH_BLOCK_REVISIONS_COUNT = 256
-#: With fewer watchers, it is cheaper that each examines the changes itself.
+#: With at least this many watchers, the hub indexes the changed keys of each block of revisions, so that lagging watchers can
+#: skip blocks. With fewer watchers, it is cheaper for each watcher to scan the changes itself.
 WATCH_CROWD_COUNT = 32
-#: How often the hub checks for idle groups and for watchers that do not read.
+#: How often the hub checks for idle groups, which need a progress message, and for clients that have stopped reading.
 WATCH_LOOK_SECONDS = 1.0
 
 _log = Logger()
@@ -61,25 +66,28 @@ def compacted(position: int, oldest_revision: int) -> Problem:
 
 
 def unknown_revision(since: int, revision: int) -> Problem:
-    """Return the error for a revision that does not exist yet. It may be from another cluster."""
+    """Return the error for a requested revision that does not exist yet. The client may have it from another cluster."""
     detail = f"revision {since} does not exist yet; the store is at revision {revision}"
     return Problem(400, "bad_revision", detail, revision=revision)
 
 
 def too_slow(position: int) -> Problem:
-    """Return the error for a watcher that does not read. The client can resume from its last revision."""
+    """Return the error for a client that has stopped reading its watch. The client can resume from its last revision."""
     detail = f"the client read too little in {limits.WATCH_UNREAD_SECONDS:g} s; everything up to revision {position} was sent"
     return Problem(408, "too_slow", detail)
 
 
 def too_many(watchers_count: int) -> Problem:
-    """Return the error for a watch above the limit of this node."""
+    """Return the error for a new watch that would exceed this node's limit of watches."""
     headers = {b"Retry-After": str(RETRY_AFTER_SECONDS)}
     return Problem(429, "too_many_watchers", f"the limit of {watchers_count} watches on this node is reached", headers)
 
 
 def leaderless() -> Problem:
-    """Return the error for watches on a node that may be cut off from the others. Clients resume them elsewhere, as at a stop."""
+    """Return the error for watches on a node that has lost contact with the leader, and may be partitioned.
+
+    The error code is the same as for a node that shuts down, so clients resume their watches on another node.
+    """
     seconds = limits.WATCH_LEADERLESS_SECONDS
     detail = f"no leader: this node had no contact with a leader for {seconds:g} s, and may miss changes; use another node"
     return retry_later("stopping", detail, outcome=NOT_DONE)
@@ -91,20 +99,23 @@ Found = TypeVar("Found")
 
 
 class Interests(Generic[Found]):
-    """Maps keys and ranges to objects, and finds all objects for a key.
+    """An index that maps keys and key ranges to objects, and finds all objects whose key or range contains a given key.
 
-    Each range is filed under the prefix that all of its keys have, and a look-up examines those under the prefixes of its key.
-    Adding and removing take constant time, however the ranges overlap.
+    Each range is stored under a prefix that all of its keys share. A lookup examines only the ranges that are stored under a
+    prefix of the given key. Adding and removing take constant time, regardless of how the ranges overlap.
     """
 
     def __init__(self) -> None:
         self._keys: dict[bytes, dict[Found, None]] = {}
         self._ranges: dict[bytes, dict[tuple[bytes, bytes, Found], None]] = {}
-        #: The number of ranges for each length of a prefix.
+        #: The number of ranges in `_ranges` for each prefix length. A lookup only has to try these lengths.
         self._lengths: Counter[int] = Counter()
 
     def add(self, start: bytes, end: bytes | None, found: Found) -> None:
-        """Add an object. `end` is as in `hraft.kv.commands`: None for the single key `start`, empty for all keys from `start`."""
+        """Add an object for the keys in `[start, end)`.
+
+        If `end` is None, the range is the single key `start`. If `end` is empty, the range has no upper bound.
+        """
         if end is None:
             self._keys.setdefault(start, {})[found] = None
             return
@@ -138,7 +149,10 @@ class Interests(Generic[Found]):
 
 
 def _prefix_of(start: bytes, end: bytes) -> bytes:
-    """Return a prefix of all keys in a range. For the range of a prefix, it is usually that prefix."""
+    """Return a prefix that all keys in `[start, end)` share.
+
+    If the range was built to select all keys with some prefix, the result is usually that prefix.
+    """
     if end == TO_THE_LAST:
         return b""
     last = end[:-1] + bytes((end[-1] - 1,)) if end[-1] else end
@@ -158,9 +172,10 @@ class Form(Enum):
 
 @dataclass(frozen=True, slots=True)
 class WatchFilter:
-    """The changes that a watcher receives: of the key `start`, or of `[start, end)` as in `hraft.kv.commands`.
+    """Selects the changes that a watcher receives, and encodes the messages for the watcher.
 
-    `wants_previous`: include the previous record of each key.
+    The filter matches the keys in `[start, end)`, or only the key `start` if `end` is None. If `wants_previous` is true, each
+    event includes the key's previous record.
     """
 
     start: bytes
@@ -173,39 +188,42 @@ class WatchFilter:
 
     @property
     def ends_without_leader(self) -> bool:
-        """Whether the watch ends on a node that may be cut off, so that its client resumes it on another one."""
+        """Whether the watch ends when this node loses contact with the leader, so that the client resumes it on another node."""
         return True
 
     @property
     def ends_unread(self) -> bool:
-        """Whether the watch ends if its client does not read for long. If not, it catches up as far as the history allows."""
+        """Whether the watch ends when its client stops reading for too long.
+
+        If false, the watch stays open, and catches up later if the history still contains the missed changes.
+        """
         return True
 
     @property
     def shares_outlet(self) -> bool:
-        """Whether the watch has no connection of its own: see `Hub.add`."""
+        """Whether the watch shares its connection with other watches. See `outlet` in `Hub.add`."""
         return False
 
     @property
     def event_form(self) -> Hashable:
-        """Filters with the same value encode events alike."""
+        """A cache key for encoded events: filters with the same `event_form` encode each event to the same bytes."""
         return self.wants_previous
 
     def event(self, event: Event) -> bytes:
-        """Encode an event for `change`. An empty result means that the watch leaves it out."""
+        """Encode one event, for use in `change`. An empty result means that this watch omits the event."""
         return event_text(event, self.wants_previous)
 
     def begin(self, revision: int) -> bytes:
-        """Return the first message."""
+        """Return the first message of a watch that starts after `revision`."""
         return self.progress(revision)
 
     def change(self, revision: int, events: Sequence[bytes]) -> bytes:
-        """Return the message with the events of one revision, which `event` has encoded."""
+        """Return the message for one revision. `events` are the revision's events, each encoded by the `event` method."""
         fields = b'"revision":%d,"events":[%b]' % (revision, b",".join(events))
         return self._message(b"change", b"id: %d\n" % revision, fields)
 
     def progress(self, revision: int) -> bytes:
-        """Return the message that all changes up to this revision were sent."""
+        """Return a progress message, which reports that all changes up to `revision` have been sent."""
         return self._message(b"progress", b"id: %d\n" % revision, b'"revision":%d' % revision)
 
     def error(self, problem: Problem) -> bytes:
@@ -214,7 +232,11 @@ class WatchFilter:
         return self._message(b"error", b"", (body if self.form is Form.EVENTS else _untyped(body))[1:-1])
 
     def _message(self, kind: bytes, id_line: bytes, fields: bytes) -> bytes:
-        """Return a message with these members of a JSON object. They contain no line ends, because JSON escapes them."""
+        """Return a message in this filter's format.
+
+        `fields` are the members of a JSON object, without the braces. They cannot break the line-based framing, because JSON
+        escapes line breaks.
+        """
         if self.form is Form.EVENTS:
             return b"%bevent: %b\ndata: {%b}\n\n" % (id_line, kind, fields)
         return b'{"type":"%b",%b}\n' % (kind, fields)
@@ -244,7 +266,10 @@ def event_text(event: Event, wants_previous: bool) -> bytes:
 
 
 def _untyped(body: bytes) -> bytes:
-    """Remove the `type` of a problem (always about:blank). Lines of JSON use `type` for the kind of message."""
+    """Remove the `type` field, which is always about:blank, from a JSON error body.
+
+    In the JSON lines format, `type` is needed for the kind of message.
+    """
     document = msgspec.json.decode(body, type=dict[str, object])
     del document["type"]
     return _encode(document)
@@ -273,20 +298,24 @@ class Store(Protocol):
 
 
 class Stream(Protocol):
-    """The connection of one watcher. It calls `is_full` and `has_room` of the hub when its write buffer fills or drains."""
+    """The connection of one watcher. It calls `Hub.is_full` when its write buffer fills, and `Hub.has_room` when it drains."""
 
     @property
     def is_full(self) -> bool:
-        """Return whether the write buffer is full. Within a call of the hub, only `send` may change this."""
+        """Whether the write buffer is full. While a method of the hub is running, only `send` may change this value."""
 
     def send(self, data: bytes) -> None: ...
 
     def end(self, last: bytes) -> None:
-        """Send the last message if possible, and close."""
+        """Send the final message `last` if possible, and close the stream."""
 
 
 class Watcher:
-    """A client and its filter. It has all changes up to `position`, and as a member of a group also up to the hub's."""
+    """The state of one watch: its filter (`view`), its stream, and its progress.
+
+    All changes up to the revision `position` have been sent to the watcher. While the watcher is in a group, it has also been
+    sent all changes up to the hub's position, which may be higher.
+    """
 
     __slots__ = ("full_since_seconds", "group", "large", "outlet", "position", "stream", "view")
 
@@ -296,13 +325,13 @@ class Watcher:
         self.stream = stream
         self.outlet = outlet
         self.group: _Group | None = None
-        #: The next message, while a large change is rendered for it.
+        #: The generator that is building this watcher's next message, while a very large change is encoded in several steps.
         self.large: Steps[bytes | None] | None = None
         self.full_since_seconds: float | None = None
 
 
 class _Group:
-    """Watchers with equal filters that are at the hub's position."""
+    """Watchers that have equal filters and are up to date, so that they can all be sent the same bytes."""
 
     def __init__(self, view: WatchFilter, now: float) -> None:
         self.view = view
@@ -313,14 +342,24 @@ class _Group:
 
 
 class _Range:
-    """The groups that watch the same keys. Each watch of gRPC is a group, because its messages have its number."""
+    """The groups that watch the same key range.
+
+    There can be many such groups: each gRPC watch is a group of its own, because its messages contain its watch id.
+    """
 
     def __init__(self) -> None:
         self.groups: dict[_Group, None] = {}
 
 
 class Hub:
-    """All watchers of one node, which it observes. Timers run only while there are watchers."""
+    """Delivers the store's changes to all watchers of one node.
+
+    The hub is an observer of the node, which calls `applied` after the store has changed. Two background jobs do the work.
+    `delivering` sends new changes to the groups of up-to-date watchers, in rounds of a limited size. `catching_up` sends missed
+    changes from the store's history to lagging watchers, until they can join a group.
+
+    Timers run only while there are watchers.
+    """
 
     def __init__(
         self,
@@ -330,10 +369,12 @@ class Hub:
         leaderless_seconds: Callable[[], float] = lambda: 0.0,
         pause_reason: Callable[[], str] = lambda: "",
     ) -> None:
-        """`store` returns the current store, because a snapshot from the leader replaces it.
+        """Create a hub without watchers.
 
-        `leaderless_seconds` returns for how long this node had no contact with a leader. `pause_reason` returns why this node
-        serves no clients at the moment, or an empty string.
+        `store` returns the current store. It is a function, because a snapshot from the leader replaces the store object.
+
+        `leaderless_seconds` returns how long this node has had no contact with a leader. `pause_reason` returns why this node is
+        not serving clients at the moment, or an empty string if it is serving.
         """
         self.clock = clock
         self._store = store
@@ -341,25 +382,31 @@ class Hub:
         self._leaderless_seconds = leaderless_seconds
         self._pause_reason = pause_reason
         self._watchers: dict[Watcher, None] = {}
-        #: How many of them share an outlet.
+        #: The number of watchers that share an outlet (a connection) with other watchers.
         self._sharing_count = 0
-        #: Streams that count as watches, but get nothing from the hub, by whether they share an outlet.
+        #: Other long-lived streams that count toward the limits of watches, but receive nothing from the hub. The key is True for
+        #: streams that share a connection, and False for streams with their own connection.
         self.other_watches: dict[bool, set[Hashable]] = {False: set(), True: set()}
         self._groups: dict[WatchFilter, _Group] = {}
         self._ranges: dict[tuple[bytes, bytes | None], _Range] = {}
         self._interests: Interests[_Range] = Interests()
-        #: The last revision that was sent to all groups, and the last one of the present round. Between rounds, they are equal.
+        #: `_position` is the last revision that was sent to all groups. `_target` is the last revision of the delivery round in
+        #: progress. Between rounds, the two are equal.
         self._position = self._target = 0
-        #: Lagging watchers that can receive data, longest waiting first; and watchers whose write buffer is full.
+        #: The lagging watchers that are ready to receive data, longest waiting first.
         self._behind: OrderedDict[Watcher, None] = OrderedDict()
+        #: The watchers whose own write buffer is full.
         self._full: dict[Watcher, None] = {}
-        #: Instead of that, for each full outlet: its watchers that wait, longest first.
+        #: For each shared write buffer (outlet) that is full, the watchers that wait for it to drain, longest waiting first.
+        #: These watchers are not in `_full`.
         self._queues: dict[Hashable, OrderedDict[Watcher, None]] = {}
-        #: The sorted keys that have changed in blocks of revisions, by the block's last one. Only kept while watchers lag.
+        #: A cache of the sorted keys that changed in each block of revisions, keyed by the block's last revision. It lets lagging
+        #: watchers skip blocks, and is kept only while watchers are lagging.
         self._changed_keys: dict[int, list[bytes]] = {}
-        #: Watchers that wait for the end of a round to join their group.
+        #: The watchers that are ahead of `_position`. They wait for the end of a delivery round before they join their group.
         self._ahead: dict[Watcher, None] = {}
-        #: One job sends the rounds, and another one serves the lagging watchers.
+        #: `delivering` runs the job that sends new changes to the groups. `catching_up` runs the job that serves lagging
+        #: watchers.
         self.delivering = LongWork(clock, WATCH_TURN_SECONDS)
         self.catching_up = LongWork(clock, CATCH_UP_TURN_SECONDS)
         self._not_before_seconds = 0.0
@@ -374,7 +421,7 @@ class Hub:
     # --- adding and removing watchers ------------------------------------------------------------
 
     def check(self, since: int | None, view: WatchFilter = _ANY_WATCH) -> None:
-        """Raise Problem if a watch after this revision is not possible. None stands for the current revision."""
+        """Raise Problem if a new watch for the changes after `since` cannot start. None stands for the current revision."""
         store = self._store()
         if self._is_stopped:
             raise stopping()
@@ -389,7 +436,7 @@ class Hub:
             raise compacted(since, store.oldest_revision)
 
     def check_room(self, shares_outlet: bool) -> None:
-        """Raise Problem if the limit of this kind of watches is reached."""
+        """Raise Problem if the limit of watches is reached. Watches that share a connection have a separate limit."""
         if shares_outlet:
             count, limit = self._sharing_count, limits.GRPC_WATCHERS_COUNT
         else:
@@ -398,9 +445,12 @@ class Hub:
             raise too_many(limit)
 
     def add(self, view: WatchFilter, since: int | None, stream: Stream, outlet: Hashable = None) -> Watcher:
-        """Add a watcher for the changes after `since`, or for new changes only. Call `check` before.
+        """Add a watcher for the changes after the revision `since`, or only for new changes if `since` is None.
 
-        Watchers with the same `outlet` are full together. Their streams call `outlet_has_room`, not `is_full` and `has_room`.
+        Call `check` first.
+
+        `outlet` identifies a write buffer that several watchers share, such as a gRPC stream. When it is full, it is full for all
+        these watchers. Their streams call `outlet_has_room` when it drains, and do not call `is_full` or `has_room`.
         """
         if self._watchers:
             self._deliver()
@@ -427,7 +477,8 @@ class Hub:
             if not queue:
                 del self._queues[watcher.outlet]
         if self._behind.pop(watcher, self) is not self:
-            self.outlet_has_room(watcher.outlet)  # It was its turn.
+            # The removed watcher was next to write to its shared outlet, so pass that turn on to the next waiting watcher.
+            self.outlet_has_room(watcher.outlet)
         self._ahead.pop(watcher, None)
         self._full.pop(watcher, None)
         self._leave(watcher)
@@ -449,9 +500,10 @@ class Hub:
         self._deliver()
 
     def is_full(self, watcher: Watcher) -> None:
-        """Stop sending to a watcher whose write buffer is full, and start its timeout.
+        """Stop sending to a watcher whose write buffer is full, and start the timeout for a client that does not read.
 
-        Within a large message, the buffer drains and fills without a call of `has_room`. The timeout then begins again.
+        While a large message is being sent, the buffer can drain and fill again without a call of `has_room`. This method is then
+        called again, which restarts the timeout.
         """
         if watcher in self._watchers:
             self._leave(watcher)
@@ -459,12 +511,15 @@ class Hub:
             watcher.full_since_seconds = self.clock.seconds()
 
     def has_room(self, watcher: Watcher) -> None:
-        """Continue with a watcher whose write buffer has drained, in a later turn."""
+        """Resume sending to a watcher whose write buffer has drained, in a later event loop iteration."""
         if self._full.pop(watcher, self) is not self:
             self._wait(watcher)
 
     def outlet_has_room(self, outlet: Hashable) -> None:
-        """Continue with the watcher that has waited longest for an outlet, in a later turn. The next one follows it."""
+        """Resume sending to the watcher that has waited longest for a shared write buffer, in a later event loop iteration.
+
+        After that watcher has been served, the next waiting watcher is resumed, as long as the buffer is not full.
+        """
         queue = self._queues.get(outlet)
         if queue is not None:
             self._wait(queue.popitem(last=False)[0])
@@ -475,7 +530,11 @@ class Hub:
         self._queues.setdefault(watcher.outlet, OrderedDict())[watcher] = None
 
     def delivered(self, watchers: Iterable[Watcher]) -> int | None:
-        """Send what is new. Return the revision up to which these watchers have received everything and no more, or else None."""
+        """Start sending any new changes, and return the revision that all the given watchers have reached.
+
+        The watchers have been sent all changes up to that revision, and no later change. Return None if there is no such revision
+        at the moment, for example because a watcher is lagging.
+        """
         self._deliver()
         position = self._position
         return position if all(watcher.group is not None and watcher.position <= position for watcher in watchers) else None
@@ -483,13 +542,13 @@ class Hub:
     # --- delivering new changes ------------------------------------------------------------------
 
     def applied(self) -> None:
-        """Schedule a round, because the store has changed or was replaced."""
+        """Schedule the delivery of new changes. The node calls this after the store has changed or was replaced."""
         if self._watchers and self._delivery_call is None and not self.delivering.jobs_count:
             seconds = max(0.0, self._not_before_seconds - self.clock.seconds())
             self._delivery_call = self.clock.callLater(seconds, self._delivery_due)
 
     def leading(self, term: int | None) -> None:
-        """Do nothing: it does not matter which node leads."""
+        """Ignore a change of leadership, because watches work the same on leaders and followers."""
 
     def _delivery_due(self) -> None:
         self._delivery_call = None
@@ -499,7 +558,7 @@ class Hub:
         return bool(self._watchers) and (self._position != self._store().revision or self._is_check_due or self._is_stopped)
 
     def _deliver(self) -> None:
-        """Begin a round now, unless one is running."""
+        """Start a delivery round now if there is work to do, unless a round is already running."""
         if not self.delivering.jobs_count and self._has_news():
             self.delivering.begin(self._rounds()).addCallbacks(self._round_ended, self._failed)
 
@@ -508,13 +567,17 @@ class Hub:
             self.applied()
 
     def _failed(self, failure: Failure) -> None:
-        """After a defect, nobody knows which changes the watchers have."""
+        """End all watches after an internal error, because it is unknown which changes each watcher has received."""
         _log.failure("internal error; all watches are ended", failure)
         for watcher in list(self._watchers):
             self._disconnect(watcher, stopping())
 
     def _rounds(self) -> Steps[None]:
-        """Send what is new by now. The clock decides how much of that fits into a turn, and not the size of a round."""
+        """Run delivery rounds until the changes up to the store's current revision have been sent.
+
+        Several rounds can run in one event loop iteration. So the time budget limits the work in an iteration, and not the size
+        of a round.
+        """
         revision = self._store().revision
         yield from self._round()
         while self._watchers and self._position < min(revision, self._store().revision):
@@ -522,7 +585,7 @@ class Hub:
             yield from self._round()
 
     def _round(self) -> Steps[None]:
-        """Send some of the changes after the hub's position to the groups, and advance the position."""
+        """Run one delivery round: send a batch of the changes after `_position` to the groups, and advance `_position`."""
         store, began_seconds = self._store(), self.clock.seconds()
         if self._is_stopped:
             yield from self._disconnect_all(list(self._watchers), stopping())
@@ -552,7 +615,11 @@ class Hub:
             yield from self._check_watchers()
 
     def _take(self, change: Change, unsent: dict[_Group, None]) -> Steps[None]:
-        """Render a change for every group that watches it, and send full portions."""
+        """Encode a change for every group that watches one of its keys, and send or buffer the messages.
+
+        A group's buffered messages are sent when they reach the portion size. Groups that buffer a message are added to `unsent`,
+        so that the caller can flush them.
+        """
         seen: dict[_Range, list[Event]] = {}
         for event in change.events:
             for found in self._interests.at(event.key):
@@ -568,13 +635,15 @@ class Hub:
                 yield from self._take_for(group, change.revision, by_form.get(form, []), unsent)
 
     def _take_for(self, group: _Group, revision: int, events: list[bytes] | None, unsent: dict[_Group, None]) -> Steps[None]:
+        """Send or buffer one revision's encoded events for a group. If `events` is None, they were too large: end its watches."""
         yield
         view = group.view
         if events is None:
             yield from self._send_unsent(group, revision - 1)
             yield from self._disconnect_all(list(group.members), compacted(revision - 1, self._store().oldest_revision))
         elif events and view.shares_outlet:
-            # Members with a full outlet wait, before a message is made for each of them.
+            # Before building the message, move the members whose shared write buffer is full to its waiting queue. No message is
+            # built for a group that is then empty.
             for watcher in [watcher for watcher in group.members if watcher.stream.is_full]:
                 self._leave_for_queue(watcher)
             if group.members:
@@ -598,7 +667,7 @@ class Hub:
             yield from self._send(group, data, revision)
 
     def _send(self, group: _Group, data: bytes, revision: int) -> Steps[None]:
-        """Send the members of a group their changes up to this revision."""
+        """Send `data`, which contains the group's changes up to `revision`, to each member of the group."""
         group.sent_seconds = self.clock.seconds()
         for watcher in list(group.members):
             if watcher.group is not group:
@@ -618,7 +687,7 @@ class Hub:
             self.catching_up.start(self._catch_up()).addErrback(self._failed)
 
     def _catch_up(self) -> Steps[None]:
-        """Send a portion to each lagging watcher in turn."""
+        """Send a portion of the missed changes to each lagging watcher, round-robin, until no watcher is ready for more."""
         while self._behind:
             watcher, _ = self._behind.popitem(last=False)
             if watcher.outlet is not None and watcher.stream.is_full:
@@ -632,7 +701,11 @@ class Hub:
             yield
 
     def _continue(self, watcher: Watcher) -> None:
-        """Let a watcher join its group, or wait for more data, depending on its position."""
+        """Decide what a watcher that is not in a group does next.
+
+        If its own write buffer is full, it waits for the buffer to drain. If it is lagging, it is scheduled to catch up. If it is
+        exactly at the hub's position, it joins its group. If it is ahead, it waits for the end of a delivery round.
+        """
         if watcher.outlet is None and watcher.stream.is_full:
             self.is_full(watcher)
         elif watcher.position < self._target:
@@ -643,7 +716,10 @@ class Hub:
             self._ahead[watcher] = None
 
     def _send_missed(self, watcher: Watcher) -> None:
-        """Send a portion of the changes up to the end of the present round, or do one step for a large change."""
+        """Send a lagging watcher the next portion of the changes that it has missed, up to the revision `_target`.
+
+        If a very large change is being encoded for the watcher, do one step of that work instead.
+        """
         store = self._store()
         if watcher.large is not None:
             try:
@@ -679,9 +755,12 @@ class Hub:
             watcher.stream.send(b"".join(messages))
 
     def _skip_blocks(self, watcher: Watcher) -> int:
-        """Advance a watcher over some blocks without its keys. Return up to which revision to look next.
+        """Advance a lagging watcher past blocks of revisions in which none of its keys changed.
 
-        Thousands of quiet watches may resume at once, and each of them would examine the whole history.
+        Return the revision up to which the caller should scan the history next.
+
+        Thousands of watches on rarely changed keys may resume at once. Without skipping, each of these watches would scan the
+        whole history.
         """
         store, view, size, taken_count = self._store(), watcher.view, WATCH_BLOCK_REVISIONS_COUNT, 0
         is_in_crowd = view.shares_outlet or len(self._watchers) >= WATCH_CROWD_COUNT
@@ -743,12 +822,16 @@ class Hub:
         self._deliver()
 
     def _check_watchers(self) -> Steps[None]:
-        """Send progress messages to idle groups, and disconnect watchers that do not read, or that need a leader."""
+        """Send progress messages to idle groups, and end the watches that cannot continue.
+
+        A watch ends if this node has paused serving clients. Depending on its filter, it also ends if this node has no leader, or
+        if the client has stopped reading.
+        """
         self._is_check_due = False
         first, now = self._store().kept_revision, self.clock.seconds()
         self._changed_keys = {last: keys for last, keys in self._changed_keys.items() if self._behind and last > first}
         if reason := self._pause_reason():
-            # After an error with this code, the clients of all releases resume their watches.
+            # Use the error code "stopping", because the clients of all hraft releases resume their watches after this code.
             yield from self._disconnect_all(list(self._watchers), retry_later("stopping", reason, outcome=NOT_DONE))
         if self.is_leaderless:
             yield from self._disconnect_all(
@@ -781,7 +864,10 @@ class Hub:
 
 
 def _first_changes(changes: Iterable[Change]) -> list[Change]:
-    """Return the changes of one round. The iterator of a store would not survive a pause."""
+    """Return as many of the first changes as belong in one delivery round.
+
+    They are copied to a list, because the store's iterator may become invalid while the round is paused.
+    """
     taken: list[Change] = []
     events_count = size_bytes = 0
     for change in changes:
@@ -796,7 +882,7 @@ def _first_changes(changes: Iterable[Change]) -> list[Change]:
 
 
 def _is_large(change: Change) -> bool:
-    """Return whether a change must be rendered in steps."""
+    """Return whether a change is so large that it must be encoded in several steps, to avoid blocking the event loop."""
     events = change.events
     if len(events) > WATCH_ROUND_EVENTS_COUNT:
         return True
@@ -804,9 +890,10 @@ def _is_large(change: Change) -> bool:
 
 
 def _encoded(view: WatchFilter, events: Iterable[Event], texts: dict[tuple[Hashable, int], bytes]) -> Steps[list[bytes] | None]:
-    """Encode events for a filter. `texts` has those that were encoded for others.
+    """Encode events for the filter `view`. `texts` caches the encoded events, so that other filters can reuse them.
 
-    Return None if their previous values are more than the history can have, as after a large deletion.
+    Return None if the filter requests previous values, and the events with these values exceed the default size limit of the
+    history. That can happen after a large deletion.
     """
     form, encoded, size_bytes = view.event_form, [], 0
     for event in events:
@@ -822,7 +909,10 @@ def _encoded(view: WatchFilter, events: Iterable[Event], texts: dict[tuple[Hasha
 
 
 def _large_message(watcher: Watcher, change: Change) -> Steps[bytes | None]:
-    """Render a change with very many events for one watcher, and advance its position. None is as for `_encoded`."""
+    """Build the message of a very large change for one watcher, and advance the watcher's position.
+
+    Return b"" if the watcher receives none of the events. Return None if the events are too large to send (see `_encoded`).
+    """
     view, seen = watcher.view, []
     for start in range(0, len(change.events), WATCH_ROUND_EVENTS_COUNT):
         seen += [event for event in change.events[start : start + WATCH_ROUND_EVENTS_COUNT] if view.sees(event.key)]
