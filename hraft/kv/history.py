@@ -19,8 +19,9 @@ from hraft.limits import DEFAULTS, StoreLimits
 
 #: A compaction keeps up to this many of the newest compacted events in memory, for watchers that have not received them yet.
 _KEPT_EVENTS_COUNT = 1_000
-#: Sending a change to thousands of watchers takes time, during which new writes can push unsent events out of the history. Such
-#: events are kept in an overflow buffer for the watchers that keep up. The buffer may hold this multiple of the history limits.
+#: The size limit of the overflow buffer, as a multiple of the history limits. Sending a change to thousands of watchers takes
+#: time, and meanwhile new writes can push unsent events out of the history. The overflow buffer keeps these events for the
+#: watchers that read fast enough.
 OVERFLOW_FACTOR = 2
 #: Estimated memory of an event in addition to its key and values.
 EVENT_BYTES = 256
@@ -68,8 +69,8 @@ class History:
     ) -> None:
         #: The history contains all changes after this revision.
         self.oldest_revision = oldest_revision
-        #: `_events` contains all changes after this revision. After a compaction, it can be lower than `oldest_revision`. Unlike
-        #: the history itself, it is not replicated.
+        #: `_events` contains all changes after this revision. After a compaction, this revision can be lower than
+        #: `oldest_revision`. Unlike the history itself, it is not replicated.
         self._kept_revision = oldest_revision
         #: The last revision that was delivered to the watchers, or None if there are no watchers. See `hold`.
         self._held_revision: int | None = None

@@ -66,7 +66,7 @@ class Leases:
         self.deadlines = Deadlines()
         #: The number of leases in `_granted` for each owner.
         self._granted_counts: Counter[str] = Counter()
-        #: The number of leases in both `_granted` and `_expiring` for each owner.
+        #: The total number of leases for each owner, in `_granted` and `_expiring` together.
         self._counts: Counter[str] = Counter()
         self._ended: dict[int, Lease] = {}
         self._ended_ids = SortedList()
