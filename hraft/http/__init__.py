@@ -3,10 +3,16 @@
 `site.py` accepts connections, `http1.py` and `http2.py` serve them, and `resource.py` passes each request to the application,
 which is `hraft.web`.
 
-No client can block the node. A connection has one request in progress, and beyond 16 KiB of further requests the socket is not
-read. `hraft/turn_share.py` limits the time of requests, handshakes and watches per reactor turn, `memory.py` all buffered data,
-and `hraft/limits.py` the keys in an entry, so that none takes longer than 50 ms to apply. `http/admission.py` says who comes
-first on a busy or full node. Bodies of unauthenticated clients are not stored. The timeouts for a client that does not read begin
-again each time its write buffer drains. The kernel takes only 128 KiB of unsent data (`TCP_NOTSENT_LOWAT`), so that this happens
-often.
+These limits ensure that no client can block the node:
+
+- An HTTP/1.1 connection has one request in progress. When more than 16 KiB of pipelined requests are waiting, the node stops
+  reading the socket.
+- `hraft/turn_share.py` limits the time that requests, TLS handshakes and watches may use in one reactor turn (one iteration of
+  the event loop).
+- `memory.py` limits the total size of the buffered data.
+- `hraft/limits.py` limits the number of keys in a log entry, so that no entry takes longer than 50 ms to apply.
+- `http/admission.py` defines which clients have priority when the node is busy or at its connection limit.
+- The request bodies of unauthenticated clients are not stored.
+- A client that does not read its responses times out. The timeout restarts each time the connection's write buffer drains. The
+  kernel accepts only 128 KiB of unsent data (`TCP_NOTSENT_LOWAT`), so the buffer drains often even for a slow reader.
 """

@@ -1,12 +1,21 @@
-"""Who comes first when a node is busy or full: those who hold something, then those who are connected, and newcomers last.
+"""Admission control: which clients have priority when a node is busy or at its connection limit.
 
-A busy node serves the other nodes and the renewals of leases before other requests, and new TLS handshakes last. It drops a
-handshake that has waited for 7 s. Renewals through gRPC wait among the other requests. A leader does not end a lease whose
-renewal has reached it.
+Clients that hold a lease come first, then clients that are already connected, and new clients last.
 
-A full node answers newcomers with 503 `too_many_connections` and `Retry-After`, and says so in its log once a minute. A
-connection on which a user has used keys keeps its place until it has been idle for 10 s, and one that has renewed a lease for
-30 s. Other idle connections give way to newcomers. With logins, so does a connection without a user that is busy or closing.
+A busy node serves the other nodes and lease renewals before other requests, and new TLS handshakes last. It drops a handshake
+that has waited for 7 s. Renewals through gRPC have no priority over other requests. A leader does not expire a lease if a renewal
+for that lease has reached the leader.
+
+A node at its connection limit answers new clients with 503 `too_many_connections` and `Retry-After`, and logs a warning once a
+minute. To make room for a new client, it may close an existing connection:
+
+- A connection on which a user has accessed keys is protected until it has been idle for 10 s.
+- A connection that has renewed a lease is protected until it has been idle for 30 s.
+- Other idle connections can be closed.
+- If authentication is on, a connection without an authenticated user can be closed even while it is busy or closing.
+
+A *guest* is a connection that is accepted beyond the limit for a short time, in case it carries an urgent request such as a lease
+renewal. A *user* is an authenticated client, or any client if authentication is off.
 """
 
 from __future__ import annotations
@@ -21,36 +30,49 @@ import msgspec
 
 from hraft import limits
 
-#: A new connection is not considered idle before this time.
+#: A new connection does not count as idle until it is this old, because its first request may still be in transit.
 HTTP_GRACE_SECONDS = 0.1
-#: How long a full node waits for the request of a guest, or takes the calls of one with gRPC.
+#: How long a node at its connection limit waits for the request of a guest (a connection accepted beyond the limit). A gRPC guest
+#: may start calls for this long.
 GUEST_SECONDS = 2.0
-#: The part of HTTP_REFUSED_COUNT that guests may use.
+#: How many guests (connections accepted beyond the connection limit) may be open. They count towards HTTP_REFUSED_COUNT.
 GUESTS_COUNT = limits.HTTP_REFUSED_COUNT * 3 // 4
-#: Clients of gRPC come back at once after a visit, even without a call. After a refusal, they pause.
+#: How many of the guests may use gRPC. The limit is lower, because a gRPC client reconnects as soon as its guest connection is
+#: closed, even if it has no call to make. After a refusal, it pauses before it reconnects.
 GRPC_GUESTS_COUNT = GUESTS_COUNT // 2
 
-#: With logins, there are places for this many more guests, so that clients without a login cannot keep an admin out.
+#: If authentication is on, there are this many spare slots for guests, so that anonymous clients cannot lock an admin out.
 SPARE_GUESTS_COUNT = limits.HTTP_REFUSED_COUNT // 8
-#: A guest in a spare place that is no user gives way to another one after this time.
+#: After this time, an unauthenticated guest in one of the spare slots can be replaced by a new guest.
 GUEST_GRACE_SECONDS = 0.5
-#: With logins, a client has this time for its handshake and its login, as long as other connections can give way.
+#: If authentication is on, a new client has this long for its TLS handshake and its login. During this time, its connection is
+#: only closed to make room if no better candidate exists.
 LOGIN_SECONDS = 2.0
 
 
 class Standing(IntEnum):
-    """What a client has done on a connection. Only a user can reach the last two."""
+    """The priority of a connection when the node must close one to make room. Lower values are closed first.
 
+    The priority depends on what the client has done on the connection. Only a user (an authenticated client, or any client if
+    authentication is off) can reach SERVED and HOLDING.
+    """
+
+    #: The client has not made a request yet.
     NEW = 0
+    #: The client has made a request, but none that earns a higher priority.
     ASKED = 1
-    #: Only in the `turn` of a connection: the node works for a client that is not known to be a user.
+    #: The connection is busy or closing, and its client is not known to be authenticated. A connection never stores this value;
+    #: only its `turn` property returns it.
     UNKNOWN = 2
+    #: A user has been served data, such as keys.
     SERVED = 3
+    #: A user has renewed a lease.
     HOLDING = 4
 
 
 NEW, ASKED, UNKNOWN, SERVED, HOLDING = Standing
-#: How long an idle connection keeps its place on a full node. The Python clients do not use one again after the longest time.
+#: For each priority, how long an idle connection is protected from being closed to make room for a new client. The Python clients
+#: do not reuse a connection that has been idle for the longest of these times.
 KEPT_SECONDS = {
     NEW: HTTP_GRACE_SECONDS,
     ASKED: 0.0,
@@ -58,7 +80,9 @@ KEPT_SECONDS = {
     SERVED: 10.0,
     HOLDING: limits.IDLE_CONNECTION_TIMEOUT_SECONDS / 2,
 }
-#: With logins, connections give way in this order. Otherwise clients that poll would outlast each user with a slow handshake.
+#: The order in which connections are closed to make room if authentication is on, as (priority, minimum idle time). NEW
+#: connections younger than LOGIN_SECONDS come after ASKED connections. Otherwise, clients that poll would keep their connections
+#: at the expense of every user whose TLS handshake is slow.
 _ORDER_WITH_LOGINS = (
     (NEW, LOGIN_SECONDS),
     *((standing, KEPT_SECONDS[standing]) for standing in (ASKED, NEW, UNKNOWN, SERVED, HOLDING)),
@@ -66,23 +90,31 @@ _ORDER_WITH_LOGINS = (
 
 
 class Patterns(msgspec.Struct, frozen=True):
-    """The requests of a part of the application that come first. Anybody can send what matches, so a match proves no login.
+    """Patterns for the high-priority requests of one part of the application.
 
-    The regular expressions match the first bytes of a request, because parsing is a large part of the work that has to wait.
+    Any client can send a matching request, so a match does not prove that the client is authenticated.
+
+    The regular expressions match the first raw bytes of a request, because parsing is a large part of the work that a busy node
+    postpones.
     """
 
-    #: Requests that a busy node serves first, and a full node also for a guest.
+    #: Lease renewals. A busy node serves them first, and a node at its connection limit serves them even for a guest (a
+    #: connection accepted beyond the limit).
     renewals: tuple[bytes, ...] = ()
-    #: Other requests that a guest may send.
+    #: Requests other than renewals that are served on a guest connection.
     guests: tuple[bytes, ...] = ()
-    #: The paths that a guest may use in HTTP/2.
+    #: The paths that an HTTP/2 guest connection may call.
     guest_paths: tuple[bytes, ...] = ()
-    #: The beginnings of the paths with which a user of HTTP/1 becomes SERVED. These are no regular expressions.
+    #: Path prefixes (not regular expressions). A user's HTTP/1 request for such a path raises the connection to SERVED.
     served_paths: tuple[bytes, ...] = ()
 
 
 class Admission:
-    """The patterns of a whole application. `has_logins`: a client is a user only if the guard has marked its request."""
+    """The combined `Patterns` of all parts of an application.
+
+    `has_logins` means that authentication is on. A client then counts as a user only if the application's authentication guard
+    has set `Sender.is_user` for its request.
+    """
 
     def __init__(self, patterns: Sequence[Patterns] = (), has_logins: bool = True) -> None:
         self.has_logins = has_logins
@@ -92,7 +124,7 @@ class Admission:
         self._served_paths = tuple(each for part in patterns for each in part.served_paths)
 
     def standing_after(self, path: bytes, status: int, is_renewal: bool) -> Standing:
-        """Return what a response earns a user on HTTP/1."""
+        """Return the priority that a user's HTTP/1 connection earns by a response with this path and status."""
         if is_renewal and status == 200:
             return HOLDING
         is_served = (status < 400 or status in (404, 409, 412)) and path.startswith(self._served_paths)
@@ -112,16 +144,17 @@ C = TypeVar("C", bound=_Connection)
 
 
 class IdleConnections(Generic[C]):
-    """Finds the connection that a newcomer may replace, without looking at all of them.
+    """Finds the connection to close in order to make room for a new client, without scanning all connections.
 
-    A connection only reports when it becomes idle. Entries that are no longer true are dropped when they reach the front.
+    There is one queue for each priority, with the longest idle connection at the front. A connection reports when it becomes
+    idle, but not when it becomes busy again. Stale entries are dropped when they reach the front of their queue.
     """
 
     def __init__(self) -> None:
         self._queues: list[OrderedDict[C, None]] = [OrderedDict() for _ in Standing]
 
     def add(self, connection: C, standing: Standing) -> None:
-        """Note that the node waits for this client from now on."""
+        """Record that the connection is idle from now on: the node is waiting for its client."""
         queue = self._queues[standing]
         queue[connection] = None
         queue.move_to_end(connection)
@@ -131,7 +164,10 @@ class IdleConnections(Generic[C]):
             queue.pop(connection, None)
 
     def replaceable(self, now: float, has_logins: bool) -> C | None:
-        """Return the connection with the lowest standing that has been idle longest, if that is long enough (O6)."""
+        """Return the connection to close in order to make room, or None if no connection has been idle long enough.
+
+        Lower priorities are tried first. Within a priority, the connection that has been idle longest is chosen.
+        """
         for standing, kept_seconds in _ORDER_WITH_LOGINS if has_logins else KEPT_SECONDS.items():
             oldest = self._oldest(standing)
             if oldest is None:
@@ -140,11 +176,13 @@ class IdleConnections(Generic[C]):
             if now - since_seconds >= kept_seconds:
                 return connection
             if standing is NEW and not has_logins:
-                return None  # In a burst of connections, those who have asked something keep their places.
+                # Close nothing while a young NEW connection exists, so that a burst of new connections does not displace clients
+                # that have already made requests.
+                return None
         return None
 
     def _oldest(self, standing: Standing) -> tuple[C, float] | None:
-        """Return the first connection that still has this standing, and since when it is idle."""
+        """Return the first queued connection that still has this priority, and the time when it became idle; or None."""
         queue = self._queues[standing]
         while queue:
             connection = next(iter(queue))
@@ -152,6 +190,7 @@ class IdleConnections(Generic[C]):
             if turn is not None and turn[0] is standing:
                 return connection, turn[1]
             del queue[connection]
-            if turn is not None and turn[0] is UNKNOWN:  # A connection does not report that, to keep requests cheap.
+            # Move the connection to the UNKNOWN queue here. To keep requests cheap, connections do not report this change.
+            if turn is not None and turn[0] is UNKNOWN:
                 self._queues[UNKNOWN][connection] = None
         return None

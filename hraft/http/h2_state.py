@@ -13,14 +13,17 @@ from h2.errors import ErrorCodes
 from h2.settings import SettingCodes, Settings
 from hpack import Decoder, Encoder, HeaderTuple, NeverIndexedHeaderTuple
 
-#: Blocks of headers that a connection remembers. A client has one for each of its methods.
+#: How many decoded header blocks a connection caches. A client sends one distinct block for each gRPC method that it calls.
 _KNOWN_BLOCKS_COUNT = 16
 
 
 class H2State(H2Connection):
-    """It announces no limit of streams, because clients wait at such a limit without an error."""
+    """An `h2` server connection, tuned for thousands of streams.
 
-    #: The 65,536 of `h2` would need some MiB for each connection.
+    It announces no limit on concurrent streams, because a client that reaches such a limit waits without reporting an error.
+    """
+
+    #: How many closed streams `h2` remembers. Its default of 65,536 would need several MiB for each connection.
     MAX_CLOSED_STREAMS = 2_000
 
     def __init__(self, headers_bytes: int, window_bytes: int) -> None:
@@ -37,15 +40,22 @@ class H2State(H2Connection):
 
     @property
     def open_inbound_streams(self) -> int:
-        """The number at the last count. `h2` asks for each new stream, visits all of them, and only then frees closed ones."""
+        """The number of open streams when they were last counted, which may be out of date.
+
+        `h2` reads this property for each new stream, and its own implementation visits every stream. That scan is also the only
+        place where closed streams are freed, so it still runs each time the number of streams has about doubled.
+        """
         if len(self.streams) > 2 * self._counted_streams_count + 16:
             self._counted_streams_count = super().open_inbound_streams
         return self._counted_streams_count
 
     def _receive_headers_frame(self, frame: Any) -> Any:
-        """Check the headers of a request unless they have passed before. Headers that fail end the connection."""
+        """Process a HEADERS frame. Skip header validation if the block is in the decoder's cache.
+
+        A cached block has passed validation before, because invalid headers would have closed the connection.
+        """
         is_request = frame.stream_id > self.highest_inbound_stream_id
-        if not is_request:  # Trailers have other rules.
+        if not is_request:  # Trailers are validated by other rules than request headers, so the two must not share cached blocks.
             self.decoder.known.clear()
         self.config.validate_inbound_headers = bytes(frame.data) not in self.decoder.known
         received = super()._receive_headers_frame(frame)
@@ -54,12 +64,19 @@ class H2State(H2Connection):
         return received
 
     def _receive_goaway_frame(self, frame: Any) -> Any:
-        """Go on after a GOAWAY without an error (RFC 9113, Section 6.8). `h2` would send nothing more in the open streams."""
+        """Ignore a GOAWAY frame without an error code, so that the open streams can finish (RFC 9113, Section 6.8).
+
+        By default, `h2` would send nothing more on those streams.
+        """
         return ([], []) if frame.error_code == ErrorCodes.NO_ERROR else super()._receive_goaway_frame(frame)
 
 
 class _Decoder(Decoder):
-    """Remembers blocks that only refer to the table of the connection, as nearly all do, until another block may change it."""
+    """An HPACK decoder that caches decoded header blocks.
+
+    Only blocks that consist entirely of references to the connection's header table are cached; nearly all blocks do. Any other
+    block may change that table, so it clears the cache.
+    """
 
     def __init__(self, headers_bytes: int) -> None:
         super().__init__(headers_bytes)
@@ -80,10 +97,10 @@ class _Decoder(Decoder):
 
 
 class _Encoder(Encoder):
-    """Encodes headers without the table of the connection, so that the few different blocks are encoded only once."""
+    """An HPACK encoder that never uses the connection's header table, so each of the few distinct blocks is encoded once."""
 
     def encode(self, headers: Iterable[Any], huffman: bool = True) -> bytes:
-        # The client may have changed the size of the table, which the next block must confirm.
+        # If the client has changed the size of the header table, the next header block must begin by confirming the new size.
         return (super().encode(()) if self.header_table.resized else b"") + _encoded(tuple(headers))
 
 

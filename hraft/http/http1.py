@@ -3,7 +3,7 @@
 
     client --bytes--> RequestParser --Request--> ApiResource --Response--> HttpConnection --bytes--> client
                                                                  |
-                                                                 '-- without a known end: Http1Stream --bytes--> client
+                                                                 '-- streaming response: Http1Stream --bytes--> client
 
 A connection answers one request at a time, and is always in one of these states:
 
@@ -11,8 +11,8 @@ A connection answers one request at a time, and is always in one of these states
                                                       |
                                                       '--> STREAMING --last chunk--> IDLE
 
-It becomes CLOSING after a timeout, an error in the request or `Connection: close`, and when the node stops. A connection that
-begins with the preface of HTTP/2 continues in `hraft.http.http2`.
+The state becomes CLOSING after a timeout, an invalid request or `Connection: close`, and when the node stops. A connection that
+begins with the HTTP/2 preface is handed over to `hraft.http.http2`.
 """
 
 from __future__ import annotations
@@ -58,34 +58,36 @@ from hraft.turn_share import SLICE_SECONDS, DeferredCall
 
 #: Large responses are written to the transport in portions of this size, as the client reads.
 ANSWER_PORTION_BYTES = 64 * 1024
-#: Portions that are written in one turn of the reactor. A fast client can take 30 MB without a pause.
+#: The most portions that are written in one event loop iteration. Without this limit, a fast client could take 30 MB without a
+#: pause, and other clients would have to wait.
 ANSWER_PORTIONS_COUNT = 64
-#: Data that is read while the client waits for a response.
+#: How much pipelined data is read while the client is still waiting for a response. Beyond that, reading pauses.
 PIPELINED_BYTES = 16 * 1024
-#: How long the requests that one client has sent ahead are answered before other clients get their turn.
+#: How long the node answers one client's pipelined requests before it serves other clients.
 PIPELINED_SECONDS = SLICE_SECONDS
-#: How long a refused client may continue to send, so that it reads the response before the connection closes.
+#: How long a refused connection stays open and discards incoming data, so that the client can read the error response.
 REFUSED_LINGER_SECONDS = 2.0
-#: How long a closing connection may take to deliver what was written to it, unless that is the end of a large response.
+#: How long a closing connection may take to deliver its buffered data. The end of a large response gets more time.
 HTTP_CLOSE_TIMEOUT_SECONDS = 15.0
-#: With so many connections, a renewal that follows such a pause waits for others.
+#: On a node with at least GATHERING_COUNT connections, a lease renewal is delayed briefly, to be batched with other renewals.
+#: This only applies if its connection has been idle for at least _REGULAR_SECONDS.
 GATHERING_COUNT, _REGULAR_SECONDS = 200, 0.5
 
 
 class Answering(Protocol):
     """The application that a site serves."""
 
-    #: Sent in each response, if it is not empty.
+    #: The value of the X-Hraft-Cluster header in each response. If it is empty, the header is omitted.
     cluster: bytes
-    #: Answers the requests of HTTP/2 connections. None: there are none.
+    #: Answers the requests of HTTP/2 connections. None means that HTTP/2 is not supported.
     http2: Application | None
     #: Routes and executes each request.
     resource: ApiResource
-    #: The parts that must be stopped with the site.
+    #: The parts of the application that send streaming responses. They must be stopped when the site stops.
     streaming: Sequence[Streaming]
 
     def check_head(self, request: Request, body_bytes: int) -> Problem | Deferred[Problem | None] | None:
-        """Return why a request is refused before its body has arrived, or None."""
+        """Check a request before its body has arrived. Return the error with which to refuse it, or None to accept it."""
 
 
 class Site(Protocol):
@@ -116,7 +118,7 @@ class Site(Protocol):
 
 
 class ServerHeaders:
-    """The headers of all responses: the server, the date and the cluster. Rendered once per second."""
+    """The headers that all responses share: Server, Date and X-Hraft-Cluster. They are rendered once per second."""
 
     def __init__(self, cluster: bytes) -> None:
         self._cluster_line = b"%b: %b\r\n" % (CLUSTER, cluster) if cluster else b""
@@ -124,39 +126,51 @@ class ServerHeaders:
         self.valid_until_seconds = -1.0
 
     def renewed(self, now: float) -> bytes:
-        """Render and return `lines` again."""
+        """Render `lines` with the current date, and return them."""
         self.valid_until_seconds = now // 1 + 1
         self.lines = b"Server: %b\r\nDate: %b\r\n%b" % (version, datetimeToString(), self._cluster_line)
         return self.lines
 
 
 class State(Enum):
-    """What a connection does. The timeouts of requests only run while the node waits for the client."""
+    """The state of a connection. Request timeouts only run while the node is waiting for the client."""
 
-    #: It waits for the next request, or until the client reads more of its response, for IDLE_CONNECTION_TIMEOUT_SECONDS.
+    #: Waiting for the next request, or for the client to read more of a response. Times out after
+    #: IDLE_CONNECTION_TIMEOUT_SECONDS.
     IDLE = "idle"
-    #: It waits for the rest of a request, until REQUEST_TIMEOUT_SECONDS after its first byte.
+    #: Waiting for the rest of a request. Times out REQUEST_TIMEOUT_SECONDS after the request's first byte.
     RECEIVING = "receiving"
-    #: The client waits for a response, or until other clients have had their turn.
+    #: The client is waiting for the node: its request is being executed, or is queued behind those of other clients.
     ANSWERING = "answering"
-    #: The client receives a response without a known end.
+    #: Sending a streaming response, such as a watch.
     STREAMING = "streaming"
     #: The last response was written. Further data is discarded.
     CLOSING = "closing"
 
 
-#: To look them up in the class would take 0.2 µs each time.
+#: Module-level aliases for speed: each lookup such as `State.IDLE` would take 0.2 µs.
 IDLE, RECEIVING, ANSWERING, STREAMING, CLOSING = State
 
 
 @implementer(IPushProducer, IHalfCloseableProtocol)
 class HttpConnection(protocol.Protocol):
-    """Answers the requests of one client. At most one timer runs, and it is rarely rescheduled."""
+    """Answers the HTTP/1.1 requests of one client, one at a time and in order.
+
+    `dataReceived` buffers the input. `_serve` parses requests and passes them to the application, and `_answered` encodes each
+    response. `_wait` then sets the state and its timeout. When the time for requests in this event loop iteration is used up, the
+    work continues in a later iteration.
+
+    A connection has at most one timer, which is rarely rescheduled.
+    """
 
     transport: Any
 
     def __init__(self, site: Site, refusal: Problem | None = None, is_guest: bool = False) -> None:
-        """`refusal`: the error that the client gets as soon as it connects, or a guest for a request that can wait."""
+        """Create a connection. If `refusal` is set, the client gets that error as soon as it connects.
+
+        `is_guest` marks a connection that was accepted beyond the connection limit. A guest gets `refusal` only if it does not
+        send an urgent request, such as a lease renewal, in time.
+        """
         self._site = site
         self._clock = site.clock
         self._scheduler = site.scheduler
@@ -165,7 +179,7 @@ class HttpConnection(protocol.Protocol):
         self._refusal = refusal
         self._is_guest = is_guest
         self._standing = NEW
-        #: When the connection was made, or a user was last answered on it.
+        #: When an authenticated user last got a response on this connection; initially, when the connection was made.
         self._user_seen_seconds = self._clock.seconds()
         self._requests = RequestParser()
         self._sender = self._requests.sender = Sender(False)
@@ -175,41 +189,42 @@ class HttpConnection(protocol.Protocol):
         self._waiting_since_seconds = 0.0
         self._timer: IDelayedCall | DeferredCall | None = None
         self._has_asked = False
-        #: Has taken over the connection, if the client uses HTTP/2.
+        #: The HTTP/2 protocol that has taken over this connection, or None if the client uses HTTP/1.
         self._successor: Http2Connection | None = None
 
         # --- the current request
         self._current_request: Request | None = None
         self._waiting: Deferred[Response] | None = None
-        #: The check of a request whose body has not arrived yet. It is asynchronous if a password has to be hashed.
+        #: The pending check of a request whose body has not arrived yet. A check is asynchronous if it must hash a password.
         self._checking: Deferred[Problem | None] | None = None
-        #: The size of its body at the last check; None before the first one.
+        #: The body size of the incoming request when the request was last checked; None before its first check.
         self._checked_bytes: int | None = None
-        #: `_serve` is running. It continues with the next request, so `_answered` must not.
+        #: Whether `_serve` is running. If so, its loop starts the next request, and `_answered` must not call it again.
         self._is_serving = False
-        #: Serves more pipelined requests, or sends more of a large response, after other clients have had their turn.
+        #: The call that continues with pipelined requests, or with a large response, after other clients have been served.
         self._later: DeferredCall | None = None
         #: Close the connection after the current response.
         self._is_last = False
-        #: The client will send no more. It may still read, or be gone.
+        #: The client has closed its sending side. It may still be reading, or it may have disconnected.
         self._is_half_closed = False
 
         # --- responses and back-pressure
-        #: Responses to pipelined requests, sent with one write.
+        #: Encoded responses that have not been written yet. Responses to pipelined requests collect here, to be sent in one
+        #: write.
         self._unsent = b""
         #: The part of a large response that was not written yet.
         self._rest = memoryview(b"")
-        #: The current response without a known end.
+        #: The streaming response that is being sent, if any.
         self._streamed: Http1Stream | None = None
         #: The transport's write buffer is full: the client does not read its responses fast enough.
         self._is_full = False
-        #: Until when the client may read the last portion that was written, even if the connection is closing.
+        #: The deadline for the client to read the data that was written last. The timeout in `_close` lasts at least until then.
         self._readable_until_seconds = 0.0
         #: Reading from the transport is paused.
         self._is_paused = False
 
     def serve(self, api: Answering, common: ServerHeaders) -> None:
-        """Let this API answer from the next request on."""
+        """Switch to `api`, starting with the next request. `common` renders the headers that all responses share."""
         self._api = api
         self._common = common
         self._admission = self._site.admission
@@ -233,7 +248,7 @@ class HttpConnection(protocol.Protocol):
     def _dismiss_guest(self, refusal: Problem) -> None:
         if self._current_request is None:
             self.refuse(refusal)
-        else:  # A renewal may wait for an election.
+        else:  # Give the request in progress more time: a lease renewal may have to wait for a leader election.
             self._start_timer(GUEST_SECONDS, partial(self._dismiss_guest, refusal))
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
@@ -248,9 +263,10 @@ class HttpConnection(protocol.Protocol):
         self._site.closed(self)
 
     def readConnectionLost(self) -> None:
-        """Answer the requests that have arrived, and close.
+        """Handle a half-close by the client: answer the requests that have arrived, then close.
 
-        A client that has disconnected looks the same, so a response without a known end, or a wait for a lock, does not continue.
+        A half-close cannot be told from a disconnect. So requests that could last indefinitely, such as a streaming response or a
+        wait for a lock, are ended instead.
         """
         self._is_half_closed = True
         if self._successor is not None:
@@ -263,16 +279,16 @@ class HttpConnection(protocol.Protocol):
             self._wait(self._clock.seconds())
 
     def writeConnectionLost(self) -> None:
-        """Do nothing: the node never closes only its half."""
+        """Do nothing: the node never half-closes a connection."""
 
     def _stop(self) -> None:
-        """End everything that happens for this client, and release the memory of its requests."""
+        """Cancel the timers, the request and the streaming response of this connection, and free its request buffers."""
         for call in (self._timer, self._later):
             if call is not None:
                 call.cancel()
         self._timer = self._later = None
         waiting, checking, streamed = self._waiting, self._checking, self._streamed
-        # Before they are cancelled: a cancelled request would still answer.
+        # Clear these attributes before cancelling the Deferreds. Otherwise, the cancelled request would still send a response.
         self._current_request = self._waiting = self._checking = self._streamed = None
         for deferred in (waiting, checking):
             if deferred is not None:
@@ -282,9 +298,10 @@ class HttpConnection(protocol.Protocol):
         self._requests.close()
 
     def finish(self, is_fresh: bool) -> None:
-        """Close because the node is stopping, after the response to the current request.
+        """Close the connection after the response to the current request, because the node is stopping.
 
-        If the client `is_fresh`, its first request is probably in transit. It gets a response and not a closed connection.
+        `is_fresh` means that the client has only just connected, so its first request is probably in transit. The connection then
+        stays open briefly, so that the client gets an error response instead of a closed connection.
         """
         if self._current_request is not None or self._rest:
             self._is_last = True
@@ -307,7 +324,9 @@ class HttpConnection(protocol.Protocol):
             return
         request, response = self._requests.head(), problem.refusal()
         if self._current_request is not None:
-            self._end(b"")  # See `turn`. The request may take effect, so the error would be wrong.
+            # Close without a response: the request in progress may still take effect, so an error would be wrong. `turn` defines
+            # when a connection with a request in progress can be refused.
+            self._end(b"")
         else:
             if self._requests.size_bytes or self._requests.headers is not None:
                 self._api.resource.refused(request, response)
@@ -322,7 +341,7 @@ class HttpConnection(protocol.Protocol):
         self.transport.abortConnection()
 
     def _close(self) -> None:
-        """Close after sending all data, or after a timeout (O4)."""
+        """Close the connection once all data is sent. If the client does not read the data in time, abort the connection."""
         if self._state is not CLOSING:
             self._end(b"")
         seconds = max(HTTP_CLOSE_TIMEOUT_SECONDS, self._readable_until_seconds - self._clock.seconds())
@@ -331,7 +350,7 @@ class HttpConnection(protocol.Protocol):
         self.transport.loseConnection()
 
     def _end(self, last: bytes) -> None:
-        """Write all responses and then these bytes, and discard what the client sends from now on."""
+        """Enter CLOSING: write all pending responses followed by `last`, and discard any further input."""
         self._state = CLOSING
         unsent, rest = self._unsent, self._rest
         self._unsent, self._rest = b"", memoryview(b"")
@@ -345,10 +364,13 @@ class HttpConnection(protocol.Protocol):
 
     @property
     def turn(self) -> tuple[Standing, float] | None:
-        """Return the standing of the client, and since when the node waits for the client.
+        """The connection's priority and the time since when it is idle, or None if it must not be closed to make room.
 
-        None while a user waits for the node, or its connection is closing. A client that may be gone does not count as
-        waiting, or those that have given up would fill a node without a leader.
+        The site uses this at its connection limit, to choose the connection that a new client replaces.
+
+        The result is None for a guest (a connection accepted beyond the limit), and while a user's connection is busy or closing.
+        A half-closed connection counts as idle even while its request is in progress, because the client may be gone. Otherwise,
+        abandoned requests would use up all connections of a node that has no leader.
         """
         if self._is_guest:
             return None
@@ -361,7 +383,10 @@ class HttpConnection(protocol.Protocol):
 
     @property
     def is_busy_for_user(self) -> bool:
-        """Whether a request of a user is being answered. No response without a known end is public."""
+        """Whether a request of an authenticated user is being answered.
+
+        A streaming response always counts, because no streaming endpoint is open to anonymous clients.
+        """
         return self._state is STREAMING or (self._current_request is not None and self._sender.is_user)
 
     # --- requests and responses ------------------------------------------------------------------
@@ -396,12 +421,16 @@ class HttpConnection(protocol.Protocol):
             self._serve()
 
     def _may_gather(self, data: bytes) -> bool:
-        """Return whether this is a regular renewal among many. A client that sends one after the other must not be slowed."""
+        """Return whether this lease renewal may be delayed briefly, to be batched with those of other clients.
+
+        That requires a node with many connections, and a pause before the renewal. A client that sends renewals back to back must
+        not be slowed down.
+        """
         is_regular = self._state is IDLE and self._clock.seconds() - self._waiting_since_seconds >= _REGULAR_SECONDS
         return is_regular and self._has_asked and data[:4] == b"POST" and self._site.connections_count >= GATHERING_COUNT
 
     def _continue_with(self, successor: Http2Connection, received: bytes) -> None:
-        """Let another protocol serve this client from its first byte on."""
+        """Hand the connection over to the HTTP/2 protocol `successor`, and pass it all the data `received` so far."""
         self._state = CLOSING
         self._stop()
         self.transport.unregisterProducer()
@@ -411,9 +440,9 @@ class HttpConnection(protocol.Protocol):
         successor.dataReceived(received)
 
     def _serve(self, began_seconds: float | None = None) -> None:
-        """Answer the received requests in order, until one is asynchronous or it is the turn of other clients.
+        """Answer the buffered requests in order, until a response is asynchronous or this connection's time slice is used up.
 
-        `began_seconds` is when this connection began to use the reactor's time; the default is now.
+        `began_seconds` is when the time slice began; the default is now.
         """
         self._is_serving = True
         self._later = None
@@ -446,7 +475,9 @@ class HttpConnection(protocol.Protocol):
         except Problem as problem:
             self.refuse(problem)
         except Exception:
-            self.abort()  # A defect. In a later turn, the reactor does not know which connection to close.
+            # An unexpected exception is a bug. Abort the connection before re-raising: if `_serve` runs as a delayed call, the
+            # reactor cannot tell which connection the exception belongs to, and would leave the connection open.
+            self.abort()
             raise
         finally:
             self._is_serving = False
@@ -461,14 +492,17 @@ class HttpConnection(protocol.Protocol):
         self._wait(now)
 
     def _check_head(self) -> None:
-        """Refuse a request before its body arrives: without permission, or if there is no memory for it."""
+        """Check an incomplete request, so that it can be refused before its body arrives.
+
+        Raises Problem if the client lacks permission, or if the request does not fit within the memory limit.
+        """
         requests = self._requests
         if requests.size_bytes > self._memory.uncounted_bytes and not self._count():
             raise self._memory.refusal()
         if requests.headers is None or self._checking is not None:
             return
         checked_bytes = self._checked_bytes
-        # A chunked body is checked again when it has become large.
+        # Check each request only once, except that a chunked body gets a second check when it grows beyond UNCOUNTED_BYTES.
         if checked_bytes is not None and not checked_bytes <= UNCOUNTED_BYTES < requests.body_bytes:
             return
         self._checked_bytes, is_first = requests.body_bytes, checked_bytes is None
@@ -493,14 +527,15 @@ class HttpConnection(protocol.Protocol):
             self.refuse(problem)
 
     def _invite(self) -> None:
-        """Ask for the body of the next request, if the client waits for that."""
+        """Send `100 Continue` if the client is waiting for it before sending the request body."""
         if self._requests.expects_continue:
             self._unsent += b"HTTP/1.1 100 Continue\r\n\r\n"
             self._send()
 
     def _answered(self, response: Response) -> None:
         if self._scheduler.is_over and not self._is_serving:
-            # One event can answer many requests, for example a heartbeat response that confirms the leader.
+            # The time for requests in this event loop iteration is used up, so send the response later. A single event can
+            # complete many requests at once, for example a heartbeat response that confirms the leader.
             self._scheduler.later(lambda: self._answered(response))
             return
         request, self._waiting = self._current_request, None
@@ -508,13 +543,15 @@ class HttpConnection(protocol.Protocol):
             return
         now = self._clock.seconds()
         if self._sender.is_user:
-            self._sender.is_user = not self._admission.has_logins  # The next request needs its own mark.
+            self._sender.is_user = not self._admission.has_logins  # Reset the flag: each request is authenticated separately.
             self._user_seen_seconds = now
             is_renewal = self._scheduler is self._site.renewals
             if self._standing < (HOLDING if is_renewal else SERVED) and not self._is_half_closed:
                 self._standing = max(self._standing, self._admission.standing_after(request.path, response.status, is_renewal))
         elif self._standing is NEW or now - self._user_seen_seconds >= KEPT_SECONDS[self._standing]:
-            self._standing = ASKED  # A user that was removed must not keep the place by requests without a login.
+            # Lower the priority: requests without a login do not prolong a priority that a user has earned. Otherwise, a deleted
+            # user could protect the connection from eviction forever by sending such requests.
+            self._standing = ASKED
         common = self._common
         lines = common.lines if now < common.valid_until_seconds else common.renewed(now)
         is_without_body = request.method == b"HEAD"
@@ -530,7 +567,7 @@ class HttpConnection(protocol.Protocol):
         if len(response.body) > ANSWER_PORTION_BYTES and not is_without_body:
             self._rest = memoryview(response.body)
             if self._count():
-                is_without_body = True  # `_send` sends it in portions.
+                is_without_body = True  # Encode only the headers here. `_send` sends the body in portions.
             else:
                 self._rest = memoryview(b"")
                 response = self._memory.undelivered(request.method).response(request.method)
@@ -544,12 +581,12 @@ class HttpConnection(protocol.Protocol):
             self._serve(now)
 
     def _spend_since(self, began_seconds: float) -> None:
-        """Count time for the share of requests, unless `_serve` does."""
+        """Charge the time since `began_seconds` to the scheduler's budget, unless `_serve` is running and will charge it."""
         if not self._is_serving:
             self._scheduler.spend(self._clock.seconds() - began_seconds)
 
     def _stream(self, response: Response, lines: bytes) -> None:
-        """Begin a response without a known end. An HTTP/1.0 client needs no chunks, because its connection ends with it."""
+        """Begin a streaming response. For HTTP/1.0 it is not chunked, because closing the connection marks its end."""
         assert response.stream is not None
         self._state = STREAMING
         is_chunked = not self._requests.is_http_1_0
@@ -576,7 +613,7 @@ class HttpConnection(protocol.Protocol):
                 return
             portion, self._rest = self._rest[:ANSWER_PORTION_BYTES], self._rest[ANSWER_PORTION_BYTES:]
             if not self._rest:
-                self._rest = memoryview(b"")  # An empty slice would keep the response alive.
+                self._rest = memoryview(b"")  # Replace the empty slice, which would keep the whole response in memory.
             self._progressed()
             send(self.transport, bytes(portion))
         if self._rest and not self._is_full:
@@ -599,7 +636,7 @@ class HttpConnection(protocol.Protocol):
     # --- timeouts --------------------------------------------------------------------------------
 
     def _wait(self, now: float) -> None:
-        """Enter the state that follows from what has arrived and what was answered, and start its timeout."""
+        """Set the state from the buffered input and the pending responses, and start the timeout of that state."""
         requests = self._requests
         is_receiving = bool(requests.unread) or requests.headers is not None
         if is_receiving or self._is_paused:
@@ -610,7 +647,9 @@ class HttpConnection(protocol.Protocol):
             return
         if self._current_request is not None or self._later is not None:
             if not was_receiving and self._state is not STREAMING:
-                self._state = ANSWERING  # A request in transit keeps its timeout, even on a busy node.
+                # The client now waits for the node. The state RECEIVING is excluded above, so that a partly received request
+                # keeps its timeout even on a busy node.
+                self._state = ANSWERING
             return
         if self._is_half_closed and not self._is_full:
             self._close()
@@ -624,11 +663,14 @@ class HttpConnection(protocol.Protocol):
         if self._timer is None:
             self._start_timer(self._timeout_seconds, self._close_idle_connection)
         elif is_receiving and not isinstance(self._timer, DeferredCall) and self._timer.getTime() > now + self._timeout_seconds:
-            # An earlier timer restarts itself.
+            # Reset the timer only if it would fire too late. A timer that fires too early reschedules itself.
             self._timer.reset(self._timeout_seconds)
 
     def _progressed(self) -> None:
-        """Give the client time to read what is written now. The buffers may still hold it when the connection begins to close."""
+        """Extend the client's deadline for reading, because more data is being written.
+
+        The data may still be buffered when the connection begins to close, and `_close` waits until this deadline.
+        """
         self._readable_until_seconds = self._clock.seconds() + limits.IDLE_CONNECTION_TIMEOUT_SECONDS
 
     @property
@@ -637,9 +679,9 @@ class HttpConnection(protocol.Protocol):
         return limits.REQUEST_TIMEOUT_SECONDS if is_receiving else limits.IDLE_CONNECTION_TIMEOUT_SECONDS
 
     def _close_idle_connection(self) -> None:
-        """Close an idle connection at its timeout, or with 408 if its request is still incomplete.
+        """Close the connection if it has timed out. If a request is still incomplete, respond with 408 first.
 
-        The timer is not rescheduled for each request, so it can fire early.
+        The timer is not rescheduled for each request, so it can fire before the timeout. In that case it is restarted.
         """
         if self._state not in (IDLE, RECEIVING):
             return
@@ -652,7 +694,7 @@ class HttpConnection(protocol.Protocol):
             self._close()
 
     def _start_timer(self, seconds: float, function: Callable[[], object]) -> None:
-        """Replace the timer."""
+        """Call `function` after `seconds`, and cancel the previous timer of this connection."""
         if self._timer is not None:
             self._timer.cancel()
         self._timer = self._clock.callLater(seconds, self._timer_due, function)
@@ -687,7 +729,7 @@ class HttpConnection(protocol.Protocol):
         if self._current_request is not None or self._state is CLOSING:
             self._set_reading()
         elif self._is_full or self._later is not None:
-            self._wait(self._clock.seconds())  # The client has read something, so its timeout begins again.
+            self._wait(self._clock.seconds())  # The client has read some data, so restart its timeout.
         elif self._is_last and not self._rest:
             self._close()
         else:
@@ -697,9 +739,10 @@ class HttpConnection(protocol.Protocol):
         """Do nothing: `connectionLost` follows."""
 
     def _set_reading(self) -> None:
-        """Pause or resume the transport.
+        """Pause or resume reading from the transport.
 
-        Reading continues while a request is answered, to detect a disconnect, but only up to PIPELINED_BYTES.
+        Reading continues while a request is being answered, in order to detect a disconnect. It pauses when more than
+        PIPELINED_BYTES are buffered.
         """
         if self._state is CLOSING:
             return
@@ -714,7 +757,7 @@ class HttpConnection(protocol.Protocol):
                 self.transport.resumeProducing()
 
     def stream_ended(self) -> None:
-        """Continue with the next request after a response without a known end."""
+        """Continue with the next request after a streaming response has ended."""
         if self._state is not STREAMING:
             return
         streamed, self._streamed, self._current_request = self._streamed, None, None
@@ -730,7 +773,7 @@ Connection: TypeAlias = HttpConnection | Http2Connection
 
 
 class Http1Stream(StreamedResponse):
-    """The body of a response without a known end, on the HTTP port."""
+    """The body of a streaming response on an `HttpConnection`."""
 
     def __init__(self, connection: HttpConnection, transport: Any, memory: MemoryBudget, is_chunked: bool) -> None:
         self._connection = connection
@@ -771,19 +814,19 @@ class Http1Stream(StreamedResponse):
     # --- called by the connection ----------------------------------------------------------------
 
     def pause(self) -> None:
-        """Stop writing: the client does not read fast enough."""
+        """Pause the producer of the body, because the client does not read fast enough."""
         self._is_full = True
         if self._producer is not None:
             self._producer.pauseProducing()
 
     def resume(self) -> None:
-        """Continue to write."""
+        """Resume the producer of the body."""
         self._is_full = False
         if self._producer is not None:
             self._producer.resumeProducing()
 
     def ended(self) -> None:
-        """Release everything that refers to this response."""
+        """Stop the producer and call `when_ended`, so that nothing refers to this response any more."""
         producer, self._producer = self._producer, None
         if producer is not None:
             producer.stopProducing()

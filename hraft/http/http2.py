@@ -1,10 +1,10 @@
 # mypy: allow-untyped-calls
-"""HTTP/2 connections: many requests at a time, each in a stream of its own. The library `h2` knows the protocol.
+"""HTTP/2 connections, which carry many concurrent requests, each in its own stream. The `h2` library implements the protocol.
 
     client --bytes--> Http2Connection --Http2Stream--> application --> Http2Stream --bytes--> client
 
-This module connects `h2` with a transport, and limits what clients can send and leave unread. It knows nothing of what the
-requests mean: an `Application` gets each new stream and returns the `Receiver` of its data.
+This module connects `h2` to a transport, and limits how much clients can send and how much they can leave unread. It does not
+interpret requests: an `Application` is called with each new stream, and returns the `Receiver` for the stream's data.
 """
 
 from __future__ import annotations
@@ -44,31 +44,37 @@ from hraft.long_work import Steps
 from hraft.net.sockets import enable_options, lose_after, send
 from hraft.turn_share import SLICE_SECONDS, DeferredCall
 
-#: Every connection begins with this (RFC 9113, Section 3.4). There is no such method in HTTP/1.1.
+#: Every HTTP/2 connection begins with these bytes (RFC 9113, Section 3.4). HTTP/1.1 has no method named PRI.
 PREFACE: Final = b"PRI "
-#: Streams that each connection may have open, and those beyond that for all connections together.
+#: How many open streams each connection may always have.
 OWN_STREAMS_COUNT = 1_000
+#: How many streams beyond OWN_STREAMS_COUNT all connections may have open together.
 SHARED_STREAMS_COUNT = 50_000
-#: A stream needs about so much memory. It counts once more for each such amount of headers.
+#: The approximate memory use of a stream. Against SHARED_STREAMS_COUNT, a stream counts once, plus once for each STREAM_BYTES of
+#: its headers.
 STREAM_BYTES = 4096
-#: Size of the decoded headers of a request, with 32 bytes for each.
+#: The limit on the decoded headers of a request. Each header counts with its length plus 32 bytes.
 HEADERS_BYTES = 32 * 1024
-#: How much a client may send ahead, in one stream and in all.
+#: The flow-control window of a stream: how much a client may send before the node acknowledges it.
 STREAM_WINDOW_BYTES = 256 * 1024
+#: The flow-control window for all streams of a connection together.
 CONNECTION_WINDOW_BYTES = 1024 * 1024
-#: Data that is parsed without looking at the clock.
+#: Input is parsed in pieces of this size. The time budget is checked between the pieces.
 PARSED_BYTES = 1024
-#: Data that is still read while the write buffer is full, so that a long response does not hold up the renewal of a lease.
+#: How much input is still read while the write buffer is full, so that a long response does not delay a lease renewal.
 AHEAD_BYTES = 4096
-#: Data that is sent for one stream before the next one has its turn, and such portions in one turn of the reactor.
+#: How much data is sent for one stream before the next stream is served.
 PORTION_BYTES = 64 * 1024
+#: The most portions of PORTION_BYTES that are sent in one event loop iteration.
 PORTIONS_COUNT = 64
-#: Requests that are cancelled at once, and frames that only need an acknowledgement, within IDLE_FRAMES_SECONDS.
+#: Flood protection: a connection is closed if it sends more than this many no-op frames within IDLE_FRAMES_SECONDS. No-op frames
+#: are those that only need an acknowledgement, and those that cancel a request immediately.
 IDLE_FRAMES_COUNT = 1_000
 IDLE_FRAMES_SECONDS = 10.0
-#: A request that is cancelled later than this, or after its response has begun, has ended in an ordinary way.
+#: Cancelling a request within this time, and before its response has begun, counts against IDLE_FRAMES_COUNT. Any other
+#: cancellation is normal use.
 AT_ONCE_SECONDS = 0.1
-#: How often a connection looks for streams whose client does not continue to send or to read.
+#: How often a connection checks for stalled streams, whose client has stopped sending or reading.
 CHECK_SECONDS = 5.0
 #: A client whose machine does not acknowledge any data is disconnected after this time.
 VANISHED_SECONDS = 60.0
@@ -83,28 +89,28 @@ class Receiver(Protocol):
 
     @property
     def is_busy(self) -> bool:
-        """Return whether the node is doing something for the client, so that the connection is in use."""
+        """Whether the node is working on this stream's request. If so, the connection does not count as idle."""
 
     def received(self) -> None:
-        """Take data from `Http2Stream.unread`, or leave it there until there is more."""
+        """Handle new data in `Http2Stream.unread`: consume it, or leave it there until more has arrived."""
 
     def ended(self) -> None:
-        """The client will send no more in this stream."""
+        """Handle the end of the request: the client will send no more data on this stream."""
 
     def refuse(self, problem: Problem) -> None:
-        """End the stream with trailers, because the request has met a limit."""
+        """End the stream with trailers that report `problem`, because the request has exceeded a limit."""
 
     def paused(self) -> None:
-        """The client does not read fast enough."""
+        """Stop producing response data, because the client does not read fast enough."""
 
     def resumed(self) -> None:
-        """The client has read enough for more data."""
+        """Resume producing response data, because the client has caught up."""
 
     def stopping(self) -> None:
-        """The node stops: end a response without a known end."""
+        """End a streaming response, because the node is stopping."""
 
     def closed(self) -> None:
-        """The stream is over, because of `finish`, a cancellation or a lost connection. Called once."""
+        """Clean up after the stream has finished, was cancelled, or has lost its connection. Called exactly once."""
 
 
 Application: TypeAlias = "Callable[[Http2Stream], Receiver]"
@@ -129,9 +135,9 @@ class Site(Protocol):
 
 
 class Http2Stream:
-    """One request and its response.
+    """One HTTP/2 request and its response.
 
-    The response consists of `headers`, data and `trailers`. Without data, `trailers` can be all of it.
+    A response consists of headers, data and trailers. A response without data may consist of trailers alone.
     """
 
     def __init__(self, connection: Http2Connection, number: int, headers: Headers, peer: str, now: float) -> None:
@@ -140,44 +146,45 @@ class Http2Stream:
         self.headers = dict(headers)
         #: The client's address.
         self.peer = peer
-        #: For the requests that the receiver makes of this stream.
+        #: Records whether the client is authenticated. The receiver attaches it to each `Request` that it builds from this
+        #: stream.
         self.sender = Sender(not connection.has_logins)
         self.opened_seconds = now
-        #: What it has taken of SHARED_STREAMS_COUNT.
+        #: How much this stream counts against SHARED_STREAMS_COUNT; 0 if it is within its connection's own quota.
         self.shares_count = 0
         self.receiver: Receiver | None = None
         self.is_over = False
         #: Received data that the receiver has not taken yet.
         self.unread = bytearray()
-        #: Its size, as long as the client must not send more instead.
+        #: How many received bytes have not been returned to the client's flow-control window yet.
         self.unacknowledged_bytes = 0
         self.is_reading = True
-        #: The size of the data that the receiver has taken and still works on.
+        #: The size of the data that the receiver has removed from `unread` and is still processing.
         self.taken_bytes = 0
-        #: What the memory budget has counted for this stream.
+        #: The size that is currently charged to the memory budget for this stream.
         self.counted_bytes = 0
-        #: Set by the receiver when the client has the permission to send much.
+        #: Set by the receiver once it has checked that the client is allowed to send a large request.
         self.is_admitted = False
-        #: The client will send no more.
+        #: The client has finished sending on this stream.
         self.is_half_closed = False
-        #: What was not sent yet.
+        #: This and the next two attributes hold the parts of the response that have not been sent yet.
         self.response_headers: Headers = ()
         self.unsent: bytearray | memoryview = bytearray()
         self.trailers: Headers | None = None
         self.has_begun = False
-        #: The client does not read fast enough.
+        #: Whether the receiver is paused, because the client does not read the response fast enough.
         self.is_full = False
-        #: Since when the node waits until the client continues to send or to read.
+        #: Since when the node has been waiting for the client to send or read more; None if it is not waiting.
         self.waiting_since_seconds: float | None = None
 
     def send(self, data: bytes = b"", headers: Headers = (), trailers: Headers | None = None) -> None:
-        """Send a part of the response, or all of it. `headers` only matter the first time, and `trailers` end the stream."""
+        """Queue a part of the response, or all of it. `headers` are used only in the first call. `trailers` end the stream."""
         if self.is_over or self.trailers is not None:
             return
         if not self.has_begun:
             self.has_begun, self.response_headers = True, headers
         if trailers is not None and not self.unsent and len(data) > PORTION_BYTES:
-            self.unsent = memoryview(data)  # A copy would take too long.
+            self.unsent = memoryview(data)  # Use a view, because copying a large response would take too long.
         else:
             cast(bytearray, self.unsent).extend(data)
         self.trailers = trailers
@@ -189,14 +196,15 @@ class Http2Stream:
         """Remove and return the beginning of `unsent`."""
         data = bytes(self.unsent[:size_bytes])
         if isinstance(self.unsent, memoryview):
-            self.unsent = self.unsent[size_bytes:] or bytearray()  # An empty view would keep the response alive.
+            # An empty view is replaced, because it would keep the whole response in memory.
+            self.unsent = self.unsent[size_bytes:] or bytearray()
         else:
             del self.unsent[:size_bytes]
         return data
 
     @property
     def held_bytes(self) -> int:
-        """The size of the data in memory. A view keeps the whole response there."""
+        """The size of this stream's data in memory. If `unsent` is a memoryview, the whole underlying response counts."""
         unsent = memoryview(self.unsent.obj) if isinstance(self.unsent, memoryview) else self.unsent
         return len(self.unread) + self.taken_bytes + len(unsent)
 
@@ -206,22 +214,22 @@ class Http2Stream:
         return self.receiver is not None and self.receiver.is_busy
 
     def forget_user(self) -> None:
-        """Remove the mark of the guard, so that a stream with many requests needs a new one."""
+        """Reset `sender` to unauthenticated, so that the next request on this stream has to authenticate again."""
         self.sender.is_user = not self._connection.has_logins
 
     def set_reading(self, is_reading: bool) -> None:
-        """Let the client send as much as it can, or only what its window still allows."""
+        """Turn flow-control acknowledgements on or off. While they are off, the client can only use up its current window."""
         self.is_reading = is_reading
         if is_reading:
             self._connection.acknowledge(self)
 
     @property
     def unadmitted_bytes(self) -> int:
-        """Return the size of the unread data in all streams of the connection that are not admitted."""
+        """The total size of the unread data in those streams of the connection whose `is_admitted` is False."""
         return self._connection.unadmitted_bytes
 
     def close(self) -> None:
-        """Forget the receiver, and tell it."""
+        """Mark the stream as over, free its buffers, and notify and drop the receiver."""
         self.is_over = True
         receiver, self.receiver = self.receiver, None
         self.unread, self.unsent, self.taken_bytes = bytearray(), bytearray(), 0
@@ -231,14 +239,19 @@ class Http2Stream:
 
 @implementer(IPushProducer)
 class Http2Connection(protocol.Protocol):
-    """Serves one client. Data is parsed and sent in small portions, so that other clients have their turn."""
+    """Serves one HTTP/2 client. Data is parsed and sent in small portions, so that other clients are not starved.
+
+    `_parse` feeds the input to `h2` and dispatches its events to the streams. A stream with output joins the `_ready` queue,
+    which `_send` serves round-robin. A stream whose flow-control window is exhausted waits in `_blocked`. While streams are open,
+    `_check_streams` runs periodically and ends those that have stalled.
+    """
 
     transport: Any
 
     def __init__(self, site: Site, application: Application, is_guest: bool = False) -> None:
         self._site = site
         self._is_guest = is_guest
-        #: Ends the visit of a guest.
+        #: The timer that closes a guest connection, which was accepted beyond the connection limit for a short time only.
         self._visit: IDelayedCall | None = None
         self._clock = site.clock
         self._scheduler = site.scheduler
@@ -247,16 +260,17 @@ class Http2Connection(protocol.Protocol):
         self._application = application
         self._h2 = H2State(HEADERS_BYTES, STREAM_WINDOW_BYTES)
         self._streams: dict[int, Http2Stream] = {}
-        #: The sum of their `counted_bytes`.
+        #: The sum of `counted_bytes` over all streams.
         self._counted_bytes = 0
         self._peer = ""
-        #: When the connection was made, or has last sent data or ended a stream.
+        #: The time of the last activity: the connection was made, response data was sent, or a stream was opened or ended.
         self._idle_since_seconds = 0.0
         self._standing = NEW
         self.has_logins = site.admission.has_logins
-        #: When the connection was made, or was last used by a user.
+        #: When an authenticated user last used this connection; initially, when the connection was made.
         self._user_seen_seconds = self._clock.seconds()
-        #: Checks the streams, or ends a closing connection.
+        #: The timer for the next check for stalled streams. On a closing connection, it is the timeout that aborts the
+        #: connection.
         self._timer: IDelayedCall | None = None
         #: New requests are refused, and the connection closes after the last response.
         self._is_finishing = False
@@ -266,23 +280,24 @@ class Http2Connection(protocol.Protocol):
         # --- receiving
         self._unread = bytearray()
         self._is_parsing = False
-        #: Parses and sends more after other clients have had their turn.
+        #: The call that continues to parse and send after other clients have been served.
         self._later: DeferredCall | None = None
         self._is_paused = False
-        #: What was received since the write buffer became full.
+        #: How many bytes have been received since the write buffer became full.
         self._ahead_bytes = 0
         self._idle_frames_count = 0
         self._idle_frames_since_seconds = 0.0
 
         # --- sending
-        #: Streams that have something to send, and may be allowed to. The next one is the first.
+        #: The queue of streams that have something to send, and are not known to be blocked by flow control.
         self._ready: OrderedDict[Http2Stream, None] = OrderedDict()
-        #: Streams that wait for a larger window.
+        #: Streams that are waiting for the client to enlarge a flow-control window.
         self._blocked: dict[Http2Stream, None] = {}
         self._is_send_planned = False
-        #: Whether anything was sent since the last frame without a meaning.
+        #: Whether any part of a response was sent since the client's last control frame, such as a PING. If so, the next control
+        #: frame does not count against IDLE_FRAMES_COUNT.
         self._has_sent = False
-        #: Whether data of a response was sent since the last check of the streams.
+        #: Whether any response data was sent since `_check_streams` last ran.
         self._has_progressed = False
         #: The transport's write buffer is full.
         self._is_full = False
@@ -317,7 +332,7 @@ class Http2Connection(protocol.Protocol):
         self._site.closed(self)
 
     def readConnectionLost(self) -> None:
-        """Close: a client of HTTP/2 ends its streams, and not its half of the connection."""
+        """Close the connection. A client that still expects responses half-closes its HTTP/2 streams, never the socket."""
         self._close(None)
 
     def _stop(self) -> None:
@@ -338,7 +353,10 @@ class Http2Connection(protocol.Protocol):
 
     @property
     def turn(self) -> tuple[Standing, float] | None:
-        """As that of `HttpConnection`: None while the node works for a user."""
+        """The connection's priority and the time since when it is idle, or None if it must not be closed to make room.
+
+        As with `HttpConnection.turn`, the result is None while the node is working for an authenticated user.
+        """
         if self._is_guest:
             return None
         if not (self._is_closing or any(stream.is_busy for stream in self._streams.values())):
@@ -349,11 +367,15 @@ class Http2Connection(protocol.Protocol):
 
     @property
     def is_busy_for_user(self) -> bool:
-        """Whether a call of a user is being answered."""
+        """Whether a call of an authenticated user is being answered."""
         return any(stream.sender.is_user and stream.is_busy for stream in self._streams.values())
 
     def _note_use(self, standing: Standing, is_user: bool) -> None:
-        """Raise the standing. Without a user, it ends at ASKED, and a higher one expires as if the connection were idle."""
+        """Record activity on the connection, and raise its priority to `standing`.
+
+        Anonymous activity (`is_user` is False) raises the priority to ASKED at most. It does not extend a higher priority either,
+        which expires as if the connection were idle.
+        """
         if self._is_closing:
             return
         now = self._idle_since_seconds = self._clock.seconds()
@@ -365,14 +387,14 @@ class Http2Connection(protocol.Protocol):
         self._site.waits_for(self, self._standing)
 
     def serve(self, api: Any, common: Any) -> None:
-        """Do nothing: only a node with its API has such connections."""
+        """Do nothing: HTTP/2 connections only exist once the node serves its full API, so there is no API to switch to."""
 
     def finish(self, is_fresh: bool) -> None:
         """Close after the responses to the current requests, because the node is stopping."""
         if self._is_finishing or self._is_closing:
             return
         self._is_finishing = True
-        # Not with `h2`, which would end the streams, too.
+        # Build the GOAWAY frame by hand, because sending it through `h2` would also end the open streams.
         goodbye = GoAwayFrame(0, self._h2.highest_inbound_stream_id, ErrorCodes.NO_ERROR)
         send(self.transport, self._h2.data_to_send() + goodbye.serialize())
         if self._streams:
@@ -380,12 +402,15 @@ class Http2Connection(protocol.Protocol):
         self._close_if_finished()
 
     def refuse(self, problem: Problem) -> None:
-        """Close an idle connection to make room for another client; no timeout does. This one connects again when it needs to."""
+        """Close the connection to make room for another client. Its own client reconnects when it needs to.
+
+        HTTP/2 connections have no idle timeout, so this is how an idle connection gets closed.
+        """
         self._site.refused(self)
         self._close(ErrorCodes.NO_ERROR)
 
     def _close(self, code: ErrorCodes | None) -> None:
-        """Tell the client the reason and close. None: there is nothing to tell."""
+        """Send a GOAWAY frame with the error `code`, and close the connection. If `code` is None, no frame is added."""
         if self._is_closing:
             return
         self._is_closing = True
@@ -420,7 +445,7 @@ class Http2Connection(protocol.Protocol):
                 self._set_reading()
 
     def _parse(self) -> None:
-        """Handle the received frames, until it is the turn of other clients."""
+        """Handle the buffered frames until this connection's time slice is used up, and schedule the rest for later."""
         self._later = None
         began_seconds = now = self._clock.seconds()
         unread, scheduler = self._unread, self._scheduler
@@ -437,7 +462,7 @@ class Http2Connection(protocol.Protocol):
                         self._handle(event)
                 now = self._clock.seconds()
         except H2Error:
-            self._close(None)  # `h2` has written the reason already.
+            self._close(None)  # `h2` has already queued a GOAWAY frame with the error code.
         finally:
             self._is_parsing = False
         if self._is_closing:
@@ -447,7 +472,11 @@ class Http2Connection(protocol.Protocol):
         scheduler.spend(now - began_seconds)
 
     def _set_reading(self) -> None:
-        """Pause or resume the transport. It is not read while the client sends without reading, or has sent too much ahead."""
+        """Pause or resume reading from the transport.
+
+        Reading pauses while the client keeps sending without reading its responses, or while too much input is waiting to be
+        parsed.
+        """
         is_paused = self._ahead_bytes > AHEAD_BYTES or len(self._unread) > PORTION_BYTES
         if is_paused != self._is_paused and not self._is_closing:
             self._is_paused = is_paused
@@ -482,7 +511,8 @@ class Http2Connection(protocol.Protocol):
                     self._count_idle_frame()
         else:
             if isinstance(event, RemoteSettingsChanged) and SettingCodes.INITIAL_WINDOW_SIZE in event.changed_settings:
-                self._unblock_all()  # This changes the windows of all streams, without a WINDOW_UPDATE (RFC 9113, Section 6.9.2).
+                # This setting changes the windows of all streams, without a WINDOW_UPDATE frame (RFC 9113, Section 6.9.2).
+                self._unblock_all()
             if not self._has_sent:
                 self._count_idle_frame()
             self._has_sent = False
@@ -492,7 +522,7 @@ class Http2Connection(protocol.Protocol):
         self._blocked.clear()
 
     def _open(self, number: int, headers: Any) -> None:
-        # After this refusal, gRPC repeats any call by itself, at another node if it has one.
+        # After REFUSED_STREAM, a gRPC client retries any call automatically, on another node if it has the address of one.
         guest_paths = self._site.admission.guest_paths
         if self._is_finishing or (self._is_guest and not guest_paths.match(dict(headers).get(b":path", b""))):
             self._reset(number, ErrorCodes.REFUSED_STREAM)
@@ -512,7 +542,7 @@ class Http2Connection(protocol.Protocol):
     def _take(self, number: int, stream: Http2Stream | None, event: DataReceived) -> None:
         size_bytes = event.flow_controlled_length or 0
         if stream is None or stream.receiver is None or stream.trailers is not None:
-            # The client did not know yet that it is over.
+            # The stream is over, but the client sent this data before it learned that. Discard the data and acknowledge it.
             self._h2.acknowledge_received_data(size_bytes, number)
             return
         stream.unacknowledged_bytes += size_bytes
@@ -526,18 +556,22 @@ class Http2Connection(protocol.Protocol):
         if stream.is_reading:
             self.acknowledge(stream)
         else:
-            # `h2` collects acknowledgements, and only this call sends them if the client's window is now empty.
+            # Acknowledge 0 bytes to flush earlier acknowledgements. `h2` batches them, and if the client's window is now empty,
+            # only this call makes `h2` send them.
             self._h2.acknowledge_received_data(0, number)
 
     def acknowledge(self, stream: Http2Stream) -> None:
-        """Let the client send as much again as was received."""
+        """Acknowledge the data received on a stream, so that the client's flow-control window grows by that amount."""
         size_bytes, stream.unacknowledged_bytes = stream.unacknowledged_bytes, 0
         if size_bytes and not self._is_closing:
             self._h2.acknowledge_received_data(size_bytes, stream.number)
             self._plan_send()
 
     def _count_idle_frame(self) -> None:
-        """Close if the client causes work without asking for anything, for example cancels each request at once."""
+        """Count a no-op frame, and close the connection if the client sends too many of them.
+
+        This stops a client that causes work without requesting anything, for example by cancelling each request immediately.
+        """
         now = self._clock.seconds()
         if now - self._idle_frames_since_seconds >= IDLE_FRAMES_SECONDS:
             self._idle_frames_since_seconds, self._idle_frames_count = now, 0
@@ -548,7 +582,7 @@ class Http2Connection(protocol.Protocol):
     # --- sending ---------------------------------------------------------------------------------
 
     def wants_to_send(self, stream: Http2Stream) -> None:
-        """Send what is new in a stream, together with the other responses of this turn."""
+        """Schedule a stream's new output to be sent, together with the other responses of this event loop iteration."""
         if not self._count(stream):
             self.reset(stream)
             return
@@ -582,7 +616,8 @@ class Http2Connection(protocol.Protocol):
                 has_time = not self._ready or self._clock.seconds() < until_seconds
             if sent_bytes:
                 self._has_progressed = True
-                # Errors have no data. A stream that stays open after a response may be one for renewals.
+                # Sending data shows that a call has succeeded, because error responses have no data. If a stream stays open after
+                # its response, it may be renewing a lease, so the connection gets the highest priority.
                 self._note_use(HOLDING if self._streams else SERVED, is_for_user)
             send(self.transport, self._h2.data_to_send())
         if self._ready and not self._is_full and self._later is None:
@@ -593,7 +628,7 @@ class Http2Connection(protocol.Protocol):
         self._close_if_finished()
 
     def _send_portion(self, stream: Http2Stream) -> int:
-        """Send as much as the client allows, up to PORTION_BYTES. Return the size."""
+        """Send as much of a stream's response as flow control allows, up to PORTION_BYTES. Return the bytes sent."""
         if stream.receiver is None:
             return 0
         h2, number, sent_bytes = self._h2, stream.number, 0
@@ -601,7 +636,8 @@ class Http2Connection(protocol.Protocol):
             h2.send_headers(number, stream.response_headers)
             stream.response_headers = ()
             self._has_sent = True
-        frame_bytes = min(h2.max_outbound_frame_size, PORTION_BYTES)  # grpcio allows frames of up to 16 MiB.
+        # Cap the frame size, because grpcio clients allow frames of up to 16 MiB.
+        frame_bytes = min(h2.max_outbound_frame_size, PORTION_BYTES)
         while stream.unsent and sent_bytes < PORTION_BYTES:
             size_bytes = min(len(stream.unsent), h2.local_flow_control_window(number), frame_bytes)
             if size_bytes <= 0:
@@ -628,7 +664,10 @@ class Http2Connection(protocol.Protocol):
         return sent_bytes
 
     def reset(self, stream: Http2Stream) -> None:
-        """End a stream at once, without the rest of the response. Clients of etcd resume a watch after this code."""
+        """End a stream at once, and drop the rest of its response.
+
+        The error code is INTERNAL_ERROR, because etcd clients resume a watch after that code.
+        """
         self._reset(stream.number, ErrorCodes.INTERNAL_ERROR)
         self._remove(stream)
         self._plan_send()
@@ -637,7 +676,7 @@ class Http2Connection(protocol.Protocol):
         try:
             self._h2.reset_stream(number, code)
         except H2Error:
-            pass  # The client was faster.
+            pass  # The client has already closed the stream.
 
     def _remove(self, stream: Http2Stream) -> None:
         self._streams.pop(stream.number, None)
@@ -645,7 +684,8 @@ class Http2Connection(protocol.Protocol):
         self._blocked.pop(stream, None)
         self._memory.shared_streams_count -= stream.shares_count
         stream.shares_count = 0
-        # Its data also counts for the window of the connection, which would shrink for good (RFC 9113, Section 6.9).
+        # Acknowledge the stream's remaining data. It also counts against the connection's flow-control window, which would
+        # otherwise shrink permanently (RFC 9113, Section 6.9).
         size_bytes, stream.unacknowledged_bytes = stream.unacknowledged_bytes, 0
         if size_bytes:
             self._h2.acknowledge_received_data(size_bytes, stream.number)
@@ -675,9 +715,9 @@ class Http2Connection(protocol.Protocol):
         self._endings.begin(self._check_streams())
 
     def _check_streams(self) -> Steps[None]:
-        """Reset streams whose client does not send the rest of a message, or does not read a complete response.
+        """End stalled streams: those whose client does not send the rest of a message, or does not read a finished response.
 
-        A response without a known end can wait for its client, unless memory is getting short.
+        A streaming response may wait for its client indefinitely, unless more than half of the memory budget is in use.
         """
         now = self._clock.seconds()
         has_progressed, self._has_progressed = self._has_progressed, False
@@ -700,7 +740,7 @@ class Http2Connection(protocol.Protocol):
             self._timer = self._clock.callLater(CHECK_SECONDS, self._check_due)
 
     def _waits_for_others(self, stream: Http2Stream) -> bool:
-        """Return whether only the other responses of the connection keep a stream from sending, or from receiving."""
+        """Return whether a stream is unable to send or receive only because other responses occupy the connection."""
         if not stream.unsent:
             return self._is_full
         state = self._h2.streams.get(stream.number)
@@ -723,7 +763,8 @@ class Http2Connection(protocol.Protocol):
 
 
 def _close_all(streams: dict[int, Http2Stream]) -> Steps[None]:
-    # The last one first: a call that leaves the queue of a lock would wake the next one, which has to leave, too.
+    # Close the newest stream first. If these calls are queued for a lock, closing the oldest would wake the next call in the
+    # queue, which is about to be closed as well.
     while streams:
         streams.popitem()[1].close()
         if streams:

@@ -1,8 +1,10 @@
-"""One limit for all data that the node buffers for HTTP clients: incomplete bodies, unread responses, messages for slow watchers.
+"""A common memory limit for all data that the node buffers for HTTP clients.
 
-Each connection has its own limits, but thousands of connections may reach them at the same time. Amounts up to
-UNCOUNTED_BYTES per connection are not counted, so small requests are always served.
-With very many connections, that amount is lower for requests.
+This data consists of incomplete request bodies, unread responses, and messages for slow watchers.
+
+Each connection has its own limits, but thousands of connections may reach them at the same time. Up to UNCOUNTED_BYTES per
+connection do not count against the common limit, so small requests are always served. With very many connections, this allowance
+is smaller for requests.
 """
 
 from __future__ import annotations
@@ -11,11 +13,12 @@ from collections.abc import Hashable
 
 from hraft.http.problems import ETCD_ERROR, NOT_DONE, UNKNOWN, Problem, retry_later
 
-#: Limit of the buffers of all clients together.
+#: The limit on the total size of the buffers of all clients.
 CONNECTIONS_BYTES = 256 * 1024 * 1024
-#: Up to this size, the buffers of one connection are not counted.
+#: The buffers of a connection do not count against the total limit as long as they are no larger than this.
 UNCOUNTED_BYTES = 64 * 1024
-#: Incomplete requests of all connections together that are not counted. With more connections, each has less.
+#: The most memory that uncounted incomplete requests may use on all connections together. With many connections, the allowance of
+#: each connection shrinks below UNCOUNTED_BYTES to stay within this total.
 _ALL_UNCOUNTED_BYTES = 128 * 1024 * 1024
 
 
@@ -25,13 +28,13 @@ class MemoryBudget:
     def __init__(self, limit_bytes: int = CONNECTIONS_BYTES) -> None:
         self.limit_bytes = limit_bytes
         self.used_bytes = 0
-        #: Up to this size, an incomplete request is not counted.
+        #: An incomplete request of up to this size does not count against `limit_bytes`.
         self.uncounted_bytes = UNCOUNTED_BYTES
-        #: Size of the buffers by owner, without those up to UNCOUNTED_BYTES.
+        #: The size of the buffers of each owner, such as a connection. Buffers of up to UNCOUNTED_BYTES are not listed.
         self.held: dict[Hashable, int] = {}
-        #: Streams of HTTP/2 beyond those that each connection may have.
+        #: The number of open HTTP/2 streams that exceed their connection's own quota, and so use the quota of the whole node.
         self.shared_streams_count = 0
-        #: Number of connections that refer to a shared message, by its id().
+        #: For each message that several connections share, the number of connections that refer to it. The key is its id().
         self._shared: dict[int, int] = {}
 
     def share_among(self, connections_count: int) -> None:
@@ -51,11 +54,14 @@ class MemoryBudget:
         return True
 
     def has_room(self, size_bytes: int) -> bool:
-        """Return whether so much more can be held."""
+        """Return whether `size_bytes` more bytes would fit within the limit."""
         return self.used_bytes + size_bytes <= self.limit_bytes
 
     def share(self, message: bytes) -> bool:
-        """Add a reference to a message, which is counted once. Return False if that would exceed the limit."""
+        """Add a reference to a shared message. Return False if the message would exceed the limit.
+
+        The size of the message is counted only once, however many connections refer to it.
+        """
         count = self._shared.get(id(message), 0)
         if not count and not self.hold(id(message), len(message)):
             return False
@@ -70,11 +76,15 @@ class MemoryBudget:
             self.hold(id(message), 0)
 
     def refusal(self) -> Problem:
-        """Return the error for a request body that exceeds the limit."""
+        """Return the error for a request whose body does not fit within the memory limit."""
         return retry_later("memory_full", self._detail("the request was rejected"), outcome=NOT_DONE)
 
     def undelivered(self, method: bytes) -> Problem:
-        """Return the error that replaces a large response. Requests with other methods than GET may have been reads, too."""
+        """Return the error that is sent in place of a response that does not fit within the memory limit.
+
+        GET and HEAD requests can simply be retried. Any other method gets `outcome_unknown`: the request was executed, and the
+        method does not show whether it was a write or a read.
+        """
         if method in (b"GET", b"HEAD"):
             return retry_later("memory_full", self._detail("request less data, for example with limit="))
         detail = self._detail("the request was executed, but its response is lost")

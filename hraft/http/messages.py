@@ -10,20 +10,21 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 # --- requests ---------------------------------------------------------------------------------------
-#: Headers that handlers or the guard use, in lower case. All others are dropped.
+#: The request headers, in lower case, that handlers or the authentication guard use. All other headers are dropped.
 MEANINGFUL: Final = frozenset(
     {
         *(b"if-match", b"if-none-match", b"idempotency-key", b"accept", b"last-event-id"),
-        # The metadata of etcd's API with which a watch ends on a node without a leader.
+        # etcd clients send this header to request that a watch ends when the node has no leader.
         b"grpc-metadata-hasleader",
-        # Only to refuse them: see `hraft.web.parameters.check_headers`.
+        # Kept only so that `hraft.web.parameters.check_headers` can refuse a PUT that has this header.
         b"content-range",
-        # Only for `hraft.web.guard`, which removes them.
+        # Only `hraft.web.guard` reads these headers. It removes them before the handler sees the request.
         *(b"authorization", b"origin", b"sec-fetch-site", b"sec-fetch-mode", b"sec-fetch-dest"),
     }
 )
 
-#: Start of an escape in a path, as a number: see `hraft.raft.codec`.
+#: The byte that starts a percent escape in a path. It is an integer, because `in` finds an integer in bytes faster than a bytes
+#: object (see `hraft.raft.codec`).
 PERCENT: Final = ord("%")
 
 
@@ -33,9 +34,10 @@ def address_of(peer: object) -> str:
 
 
 class Sender:
-    """Says whether a request comes from a user. The connection reads the mark, and only the guard of the application sets it.
+    """A mutable flag that tells a connection whether its request comes from an authenticated user.
 
-    On a node without logins, every sender is a user from the beginning.
+    Only the application's authentication guard sets `is_user` to True, and the connection reads it. If authentication is off,
+    `is_user` is True from the start.
     """
 
     __slots__ = ("is_user",)
@@ -45,12 +47,15 @@ class Sender:
 
 
 class Request(msgspec.Struct, frozen=True, gc=False):
-    """A request as handlers see it. `path` and `query` are percent-encoded, without the question mark between them.
+    """A request as handlers see it.
 
-    `headers` has the received headers that are in MEANINGFUL; those with the same name are in order. `host` is the Host header,
-    `peer` the client's address, and `user` the name of the user, which the guard sets if authentication is on. For an
-    endpoint that may wait, it also sets `secret_hash`, which is one of the user's hashes until the password or token is revoked.
-    `sender` is None if the request has not come directly from a connection of `hraft.http.site`.
+    - `path` and `query` are still percent-encoded. Neither includes the question mark between them.
+    - `headers` contains the received headers that are listed in MEANINGFUL. Headers with the same name keep their order.
+    - `host` is the Host header, and `peer` is the client's address.
+    - `user` is the user name. The authentication guard sets it if authentication is on.
+    - `secret_hash` identifies the password or token that was used. The guard sets it only for an endpoint that may wait. It
+      remains among the user's hashes until that password or token is revoked.
+    - `sender` is None unless the request comes directly from a connection of `hraft.http.site`.
     """
 
     method: bytes
@@ -79,13 +84,14 @@ class Request(msgspec.Struct, frozen=True, gc=False):
 Header: TypeAlias = tuple[bytes, bytes]
 
 REVISION: Final = b"X-Hraft-Revision"
-#: In responses, the cluster of the node; in requests, the cluster that they are meant for. See `cluster_name`.
+#: In a response, this header names the node's cluster. In a request, it names the cluster that the request is meant for. The
+#: value comes from `cluster_name`.
 CLUSTER: Final = b"X-Hraft-Cluster"
-#: The type that Go's net/http detects for the JSON of hraftd. Clients of hraftd may expect it.
+#: The content type of hraftd's JSON responses, which Go's net/http detects as plain text. hraftd clients may expect it.
 TEXT: Final = b"text/plain; charset=utf-8"
 JSON: Final = b"application/json"
 
-#: Not from a library, because the phrases differ between versions.
+#: The reason phrase of each status code. They are listed here, because the phrases of libraries differ between versions.
 REASONS: Final = {
     200: "OK",
     201: "Created",
@@ -120,25 +126,28 @@ _ESCAPES: Final = (
     ("\u2028".encode(), b"\\u2028"),
     ("\u2029".encode(), b"\\u2029"),
 )
-#: Their first bytes, as numbers: see `hraft.raft.codec`.
+#: The first byte of each character in `_ESCAPES`. They are integers, because `in` finds an integer in bytes faster than a bytes
+#: object (see `hraft.raft.codec`).
 _BEGINS: Final = tuple({plain[0] for plain, _ in _ESCAPES})
 
 _encoder = msgspec.json.Encoder()
 _header_line = b"%b: %b\r\n".__mod__
 
-#: Without it, a cache may choose a lifetime, and return old values (RFC 9111, Section 4.2.2).
+#: Forbids caching. Without this header, a cache may choose its own lifetime and return stale values (RFC 9111, Section 4.2.2).
 NO_STORE: Final = (b"Cache-Control", b"no-store")
-#: For responses with an ETag: a cache asks the node each time, which then only sends a value that has changed.
+#: For responses with an ETag: a cache must revalidate each time, and the node sends the value only if it has changed.
 REVALIDATE: Final = (b"Cache-Control", b"no-cache")
-#: For responses without a known end: the connection ends with them.
+#: For streaming responses: the connection closes when the response ends.
 CLOSE: Final = (b"Connection", b"close")
 
 
 class Response(msgspec.Struct, frozen=True, gc=False):
-    """A response without the headers of its transport (Content-Length, Date).
+    """A response, without the headers that the connection adds (Content-Length, Date).
 
-    `varying` are headers whose values rarely repeat; the others are encoded once and cached. A response without a known end has
-    a `stream`: it is called with the `hraft.http.streams.StreamedResponse`, whose headers are sent, and writes the body there.
+    `headers` are encoded once and cached. Headers whose values rarely repeat belong in `varying`, which is not cached.
+
+    A streaming response has a `stream` function. After the headers have been sent, the function is called with a
+    `hraft.http.streams.StreamedResponse`, and writes the body to it.
     """
 
     status: int = 200
@@ -148,15 +157,16 @@ class Response(msgspec.Struct, frozen=True, gc=False):
     stream: Callable[[Any], object] | None = None
 
 
-#: The response to a write of hraftd: an empty body, without a Content-Type.
+#: The response to a write in the hraftd API: an empty body, without a Content-Type.
 DONE: Final = Response()
 
 
 def cluster_name(cluster_id: str) -> bytes:
-    """Return a short name of a cluster. It does not reveal the cluster id, which is only known to authenticated clients.
+    """Return a short fingerprint of a cluster id. It does not reveal the id, which only authenticated clients may see.
 
-    The first half of the name is that of the first half of the id. A cluster that was created from the data of another one has
-    both in common with it, and keeps its leases.
+    The first half of the fingerprint is a hash of the first half of the id, and the second half is a hash of the whole id. A
+    cluster that was created from another cluster's data keeps that cluster's leases and the first half of its id, so the first
+    halves of their fingerprints are equal.
     """
     return b"".join(blake2b(part.encode(), digest_size=8).hexdigest().encode() for part in (cluster_id[:16], cluster_id))
 
@@ -172,7 +182,10 @@ def header(name: bytes, value: str) -> Header:
 
 
 def go_json(value: object) -> bytes:
-    """Encode a value exactly as Go's encoding/json does. The escaped bytes only occur within strings."""
+    """Encode a value as JSON, exactly as Go's encoding/json does.
+
+    The characters that Go escapes can only occur inside JSON strings, so it is safe to replace them in the encoded output.
+    """
     encoded = _encoder.encode(value)
     for begin in _BEGINS:
         if begin in encoded:
@@ -187,8 +200,8 @@ def _escaped(encoded: bytes) -> bytes:
 
 
 def encode_response(response: Response, more_lines: bytes, is_head: bool = False) -> bytes:
-    """Encode an HTTP response. `more_lines` are encoded headers. `is_head`: omit the body."""
-    # With 304, it would have to be the length of the cached response.
+    """Encode an HTTP response. `more_lines` are additional header lines, already encoded. `is_head` omits the body."""
+    # A 304 response gets no Content-Length, because the value would have to be the length of the client's cached response.
     length_line = b"" if response.status == 304 or response.stream is not None else b"Content-Length: %d\r\n" % len(response.body)
     return b"%b%b%b%b\r\n%b" % (
         _first_lines(response.status, response.headers),
@@ -200,7 +213,7 @@ def encode_response(response: Response, more_lines: bytes, is_head: bool = False
 
 
 def chunk(data: bytes) -> bytes:
-    """Encode one chunk of a response without a known end (RFC 9112, Section 7.1)."""
+    """Encode one chunk of a streaming response (RFC 9112, Section 7.1)."""
     return b"%x\r\n%b\r\n" % (len(data), data)
 
 

@@ -1,4 +1,4 @@
-"""Error responses as JSON (RFC 9457, Problem Details), and the refusals of the server itself."""
+"""Error responses as JSON (RFC 9457, Problem Details), and the errors with which the HTTP server itself refuses requests."""
 
 from __future__ import annotations
 
@@ -15,7 +15,8 @@ CONTENT_TYPE: Final = b"application/problem+json"
 #: Supported authentication schemes (RFC 7617, RFC 6750).
 CHALLENGE: Final = 'Basic realm="hraft", charset="UTF-8", Bearer realm="hraft"'
 
-#: A member of errors that do not depend on the path. Clients of etcd then use another node; without it, Patroni stops PostgreSQL.
+#: The `error` member, in etcd's format, of errors that can occur on any path. It makes etcd clients try another node. Without
+#: this member, Patroni (an etcd client) would stop PostgreSQL.
 ETCD_ERROR: Final = {"grpc_code": 14, "message": "etcdserver: server stopped"}
 
 #: Value of Retry-After: most temporary errors, such as a missing leader, end within about this time.
@@ -26,7 +27,10 @@ UNKNOWN: Final = errors.UNKNOWN
 
 
 class Problem(Exception):
-    """A request was refused or failed. `code` names the kind for programs; `members` are further members of the JSON object."""
+    """An error that is sent as an HTTP response: the request was refused or has failed.
+
+    `code` is the machine-readable name of the error. `members` are additional members of the JSON object.
+    """
 
     def __init__(
         self, status: int, code: str, detail: str, headers: Mapping[bytes, str] | None = None, **members: object
@@ -42,7 +46,7 @@ class Problem(Exception):
         first = {"type": "about:blank", "title": REASONS.get(self.status, "Error"), "status": self.status, "detail": self.detail}
         document = {**first, **self.members}
         if method in (b"GET", b"HEAD"):
-            # `outcome` says whether a write was carried out, so reads have none.
+            # `outcome` reports whether a write was executed, so it is omitted for reads.
             document.pop("outcome", None)
         return msgspec.json.encode(document)
 
@@ -52,7 +56,7 @@ class Problem(Exception):
         return Response(self.status, headers, self.body(method))
 
     def refusal(self, method: bytes = b"") -> Response:
-        """Return the response to a request that has not reached its route. Clients of etcd understand it, too."""
+        """Return the response to a request that is refused before routing. A 503 includes an error in etcd's format."""
         if self.status == 503:
             self.members["error"] = ETCD_ERROR
         return self.response(method)
@@ -64,13 +68,17 @@ def retry_later(code: str, detail: str, **members: object) -> Problem:
 
 
 def wrong_cluster(cluster: bytes) -> Problem:
-    """Return the error for a request that names another cluster than this one."""
+    """Return the error for a request that is meant for a different cluster. `cluster` is the name of this node's cluster."""
     detail = "this node belongs to another cluster than the one that the request is meant for"
     return Problem(421, "wrong_cluster", detail, {CLUSTER: cluster.decode()}, outcome=NOT_DONE)
 
 
 def check_body_size(size_bytes: int, is_declared: bool = False) -> None:
-    """Raise Problem (413) for a body over the limit. `is_declared`: the size is its Content-Length, and not a lower bound."""
+    """Raise Problem (413) if a request body exceeds the limit.
+
+    With `is_declared`, `size_bytes` is the Content-Length. Without it, `size_bytes` is only a lower bound, and is left out of the
+    error message.
+    """
     if size_bytes > limits.REQUEST_BODY_BYTES:
         said = f", not {size_bytes}" if is_declared else ""
         detail = f"the request body is limited to {limits.REQUEST_BODY_BYTES} bytes{said}"

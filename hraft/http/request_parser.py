@@ -11,42 +11,48 @@ from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 from hraft.http.messages import CLUSTER, MEANINGFUL, Request, Sender
 from hraft.http.problems import NOT_DONE, Problem, check_body_size, wrong_cluster
 
-#: Limits of the request line and the headers together, and of the number of headers.
+#: The limit on the size of the request line and the headers together.
 HEAD_BYTES: Final = 16 * 1024
+#: The limit on the number of headers in a request.
 HEADERS_COUNT: Final = 500
-#: Parsed headers that are cached per client, and the longest ones that are cached.
+#: How many parsed header blocks each connection caches.
 HEADERS_KEPT_COUNT = 8
+#: Header blocks longer than this are not cached.
 HEADERS_KEPT_BYTES = 1024
 
-#: A host name or IP address and a port (RFC 3986, Section 3.2). Names of Docker Compose have underscores.
+#: A host name or IP address, and an optional port (RFC 3986, Section 3.2). Underscores are allowed, because Docker Compose uses
+#: them in host names.
 _HOST: Final = rb"(?:[\w!$&'()*+,;=%~-]{1,63}(?:\.[\w!$&'()*+,;=%~-]{1,63})*\.?|\[[\w:.%~-]+\])(?::[0-9]*)?"
-#: The header is empty if the client knows no host (RFC 9112, Section 3.2).
+#: A valid Host header. It may be empty, if the client's target has no host (RFC 9112, Section 3.2).
 _VALID_HOST: Final = re.compile(_HOST + rb"|")
 _METHOD: Final = rb"[\w!#$%&'*+.^`|~-]+"
-#: Method, host, path, query and minor version. The host is that of the absolute form, which clients send to proxies. Some, such
-#: as curl, do not encode characters outside ASCII.
+#: A request line. The groups are the method, host, path, query and minor HTTP version. The host is only present in the absolute
+#: form, which clients send to proxies. Non-ASCII bytes are accepted, because some clients, such as curl, do not percent-encode
+#: them.
 _REQUEST_LINE: Final = re.compile(
     rb"(" + _METHOD + rb") (?:[Hh][Tt][Tt][Pp][Ss]?://(" + _HOST + rb")(?=[/? ])|(?=[/*]))"
     rb"(/[!->@-~\x80-\xff]*|\*|)(?:\?([!-~\x80-\xff]*))? HTTP/1\.([01])\r\n"
 )
-#: What may become a request line.
+#: An incomplete request line that can still become valid when more data arrives.
 _BEGINNING: Final = re.compile(_METHOD + rb"(?: (?:[!-~\x80-\xff]+(?: [HTP/1.0]*\r?)?)?)?")
-#: The method and the beginning of the target of any request line, for the access log.
+#: The method and the start of the target of any request line, even an invalid one. Used for the access log.
 _ANY_BEGINNING: Final = re.compile(rb"([\w-]{1,40}) ([^ ?\r\n]{0,1024})")
-#: llhttp only parses headers and chunks, whose meaning does not depend on the request line.
+#: A placeholder that llhttp gets instead of the real request line. llhttp is only used to parse headers and chunks, and their
+#: meaning does not depend on the request line.
 _ANY_LINE: Final = b"POST / HTTP/1.1\r\n"
 _CHUNKED_HEAD: Final = _ANY_LINE + b"Transfer-Encoding: chunked\r\n\r\n"
-#: Only its value differs between the writes of a client. If the header comes first, has another spelling or continues in the next
-#: line, it is not found.
+#: Finds the value of the Idempotency-Key header. That value is all that differs between the header blocks of a client's writes,
+#: so the header cache ignores it. The pattern does not match if the header is the first in the block, is spelled differently, or
+#: continues on the next line.
 _IDEMPOTENCY_KEY: Final = re.compile(rb"\n[Ii]dempotency-[Kk]ey: ([0-9]+/[0-9]+)\r\n(?![ \t])")
 _CLUSTER: Final = CLUSTER.lower()
 
 
 class _Headers(msgspec.Struct, frozen=True, gc=False):
-    """The meaning of the headers of a request.
+    """The parsed headers of a request.
 
-    `meaningful` are those in MEANINGFUL, and `host` is None without a Host header. `is_last`: the client closes the connection
-    after the response.
+    `meaningful` holds the headers that are listed in MEANINGFUL. `host` is None if there is no Host header. `is_last` means that
+    the client sent `Connection: close`, so the connection ends after the response.
     """
 
     meaningful: tuple[tuple[bytes, bytes], ...] = ()
@@ -58,10 +64,11 @@ class _Headers(msgspec.Struct, frozen=True, gc=False):
 
 
 class RequestParser:
-    """Buffers the data of one connection and parses it into requests. Knows no connection, so it is tested with bytes alone.
+    """Buffers the input of one connection and parses it into requests. It does no I/O, so tests can simply feed it bytes.
 
-    Clients repeat nearly the same headers in each request. Header blocks that llhttp has accepted are cached byte for byte,
-    including the empty line at their end, and are not parsed again. Only the value of Idempotency-Key may differ.
+    Clients send nearly the same headers in each request. A header block that llhttp has accepted is cached under its exact bytes,
+    including the final empty line, and is not parsed again. A block that differs only in the value of Idempotency-Key also hits
+    the cache.
     """
 
     def __init__(self) -> None:
@@ -71,24 +78,29 @@ class RequestParser:
         self.sender: Sender | None = None
         #: Received data that was not parsed yet. The connection appends to it.
         self.unread = bytearray()
-        #: Whether the connection ends with the request that `next` has returned, and whether that was HTTP/1.0.
+        #: Both describe the request that `next` returned last: whether the connection closes after its response, and whether it
+        #: used HTTP/1.0.
         self.is_last = self.is_http_1_0 = False
-        #: The cache. A block with an Idempotency-Key is stored as the bytes before and after its value.
+        #: The cache of parsed headers, keyed by the raw header block. For a block with an Idempotency-Key, the key is a pair: the
+        #: bytes before and the bytes after that header's value.
         self._known: dict[bytes | tuple[bytes, bytes], _Headers] = {}
 
         # --- the next request
-        #: Its request line, and the length of it; then its headers once they are complete, and the length of both.
+        #: The parsed request line of the incoming request, and its length in bytes.
         self._line: tuple[bytes, ...] | None = None
         self._line_bytes = 0
+        #: The headers of the incoming request; None until they are complete.
         self.headers: _Headers | None = None
+        #: The length of the request line and the headers together.
         self._head_bytes = 0
-        #: Parses headers that arrive in parts, or a chunked body. It refers to this object.
+        #: The llhttp parser, while headers arrive in parts or a chunked body is read. It holds a reference back to this object.
         self._parser: HttpRequestParser | None = None
         self._parsed_bytes = 0
         self._fields: list[tuple[bytes, bytes]] = []
         self._is_complete = False
-        #: A chunked body, and how much was received since the last data in it.
+        #: The part of a chunked body that has been decoded so far.
         self._body = bytearray()
+        #: How many bytes have arrived since the last body data. This is used to limit trailers and chunk extensions.
         self._trailer_bytes = 0
 
     def next(self) -> Request | None:
@@ -118,7 +130,7 @@ class RequestParser:
         return Request(method, path or b"/", query, body, headers.meaningful, host, self.peer, "", "", self.sender)
 
     def head(self) -> Request:
-        """Return what is known of the next request, without its body. The method is empty if it is not HTTP at all."""
+        """Return the next request as far as it has arrived, without its body. The method is empty if the input is not HTTP."""
         if self._line is None:
             found = _ANY_BEGINNING.match(self.unread)
             method, path = (b"", b"") if found is None else found.groups()
@@ -131,13 +143,13 @@ class RequestParser:
 
     @property
     def body_bytes(self) -> int:
-        """Return the length of the next request's body, once its headers are complete. Of a chunked one: the part so far."""
+        """The length of the next request's body; for a chunked body, the length so far. The headers must be complete."""
         assert self.headers is not None
         return len(self._body) if self.headers.is_chunked else self.headers.body_bytes
 
     @property
     def expects_continue(self) -> bool:
-        """Return whether the client waits for an invitation to send the body of the next request."""
+        """Whether the client is waiting for `100 Continue` before it sends the body of the next request."""
         return self.headers is not None and self.headers.expects_continue and self._line is not None and self._line[4] == b"1"
 
     @property
@@ -146,12 +158,15 @@ class RequestParser:
         return len(self.unread) + len(self._body)
 
     def check_cluster(self, cluster: bytes) -> None:
-        """Refuse requests that are meant for another cluster than this one from now on. Empty: accept all."""
+        """From now on, refuse requests whose X-Hraft-Cluster header differs from `cluster`. If it is empty, accept all."""
         self._cluster = cluster
         self._known.clear()
 
     def close(self) -> None:
-        """Release all memory. This breaks the reference cycle with llhttp, which only a garbage collection would free."""
+        """Free all buffers, and break the reference cycle with the llhttp parser.
+
+        Otherwise, only the garbage collector could free the two objects.
+        """
         self._parser = self.headers = None
         self.unread, self._body = bytearray(), bytearray()
 
@@ -183,7 +198,10 @@ class RequestParser:
         return headers
 
     def _odd_line(self) -> re.Match[bytes] | None:
-        """Return the request line if there are empty lines before it. Return None if it is incomplete."""
+        """Skip empty lines at the start of the input, and match the request line again.
+
+        Return None if the line is incomplete. Raises Problem if it is invalid or too long.
+        """
         unread = self.unread
         del unread[: len(unread) - len(unread.lstrip(b"\r\n"))]
         line = _REQUEST_LINE.match(unread)
@@ -195,7 +213,7 @@ class RequestParser:
         return line
 
     def _parse(self, end: int, is_end: bool) -> None:
-        """Pass the headers up to this position to llhttp. `is_end`: they are complete."""
+        """Pass the buffered headers up to the offset `end` to llhttp. `is_end` means that the headers are complete there."""
         data = self.unread[self._parsed_bytes : end]
         self._parsed_bytes = end
         if self._parser is None:
@@ -205,7 +223,7 @@ class RequestParser:
         try:
             self._parser.feed_data(data)
         except HttpParserUpgrade:
-            pass  # Not supported: the client gets the response without an upgrade.
+            pass  # Protocol upgrades are not supported, so the request is answered as a normal HTTP/1.1 request.
         except HttpParserError as error:
             if "Content-Length overflow" in str(error):
                 check_body_size(2**64)
@@ -216,8 +234,9 @@ class RequestParser:
             self._parser = None
 
     def _meaning(self, block: bytes) -> _Headers:
-        """Return the meaning of parsed headers."""
-        # llhttp accepts white space before the first header and NUL. A server must not (RFC 9112, 2.2, and RFC 9110, 5.5).
+        """Validate the header fields that llhttp has parsed from `block`, and convert them to a `_Headers`. Raises Problem."""
+        # llhttp accepts whitespace before the first header, and NUL bytes. A server must reject both (RFC 9112, Section 2.2, and
+        # RFC 9110, Section 5.5).
         if block[0] in b" \t" or 0 in block:
             raise _bad_request("a header is not valid in HTTP/1.1: it begins with white space, or contains NUL")
         if len(self._fields) > HEADERS_COUNT:
@@ -231,7 +250,8 @@ class RequestParser:
             elif name == b"host":
                 hosts.append(value.strip(b" \t"))
             elif name == b"content-length":
-                body_bytes = int(value.strip(b" \t").lstrip(b"0") or b"0")  # `int` refuses thousands of digits, even zeros.
+                # Strip leading zeros, because `int` rejects a string with thousands of digits even if they are zeros.
+                body_bytes = int(value.strip(b" \t").lstrip(b"0") or b"0")
             elif name == b"transfer-encoding":
                 is_chunked = value.strip(b" \t").lower() == b"chunked"
                 if not is_chunked:
@@ -252,7 +272,7 @@ class RequestParser:
         return _Headers(tuple(meaningful), hosts[0] if hosts else None, body_bytes, is_chunked, is_last, expects_continue)
 
     def _recall_write(self, block: bytes) -> _Headers | None:
-        """Return the meaning of headers that are cached with another value of Idempotency-Key, or None."""
+        """Look up a header block in the cache, ignoring the value of its Idempotency-Key. Return None on a cache miss."""
         found = _IDEMPOTENCY_KEY.search(block)
         known = None if found is None else self._known.get((block[: found.start(1)], block[found.end(1) :]))
         if found is None or known is None:
@@ -261,14 +281,16 @@ class RequestParser:
         return _Headers(meaningful, known.host, known.body_bytes, known.is_chunked, known.is_last, known.expects_continue)
 
     def _remember(self, block: bytes, headers: _Headers) -> None:
-        # HTTP/1.0 may omit Host, and has no chunks.
+        # Besides large blocks, do not cache those whose validity depends on the HTTP version, which is not part of the cache key:
+        # only HTTP/1.0 may omit Host, and only HTTP/1.1 may use chunks.
         if len(block) > HEADERS_KEPT_BYTES or headers.host is None or headers.is_chunked:
             return
         key: bytes | tuple[bytes, bytes] = block
         found = _IDEMPOTENCY_KEY.search(block)
         if found is not None:
             others = tuple(pair for pair in headers.meaningful if pair[0] != b"idempotency-key")
-            if len(others) < len(headers.meaningful) - 1:  # It was sent twice, which is an error.
+            # Idempotency-Key was sent twice, which is an error. Do not cache the block.
+            if len(others) < len(headers.meaningful) - 1:
                 return
             key, headers = (block[: found.start(1)], block[found.end(1) :]), msgspec.structs.replace(headers, meaningful=others)
         if len(self._known) == HEADERS_KEPT_COUNT:
@@ -286,7 +308,8 @@ class RequestParser:
             self._parser.feed_data(_CHUNKED_HEAD)
             self._is_complete, self._trailer_bytes = False, 0
         while not self._is_complete:
-            # llhttp does not tell where the body ends, so it gets no data after an empty line, with which every body ends.
+            # Feed llhttp only up to the next empty line. llhttp does not report the offset at which the body ends, but every
+            # chunked body ends with an empty line, so this never consumes the start of the next request.
             found = unread.find(b"\r\n\r\n")
             end = found + 4 if found >= 0 else max(len(unread) - 3, len(unread.rstrip(b"\r\n")))
             if end <= 0:

@@ -32,34 +32,39 @@ from hraft.http.problems import Problem, check_body_size, wrong_cluster
 from hraft.http.streams import LargeBody, StreamedResponse
 from hraft.net.sockets import limit_unsent
 
-#: Results of the URL map that are cached. All keys share one for each method.
+#: How many results of the URL map are cached. All key paths below a prefix such as /key/ share one entry for each method.
 MATCHES_KEPT_COUNT: Final = 256
-#: The URL of the target `*`, the server as a whole (RFC 9110, Section 9.3.7). No path has a question mark.
+#: The internal URL for the request target `*`, which means the server as a whole (RFC 9110, Section 9.3.7). It cannot collide
+#: with a real path, because paths contain no question mark.
 WHOLE_SERVER: Final = "/?*"
-#: Stands for each method that no rule of an application names, so that a rule can accept all methods that its URL lacks.
+#: The placeholder for any HTTP method that none of the application's routes lists. It lets a fallback route match all the methods
+#: that a URL does not support.
 OTHER_METHOD: Final = "?"
-#: The target that clients send to proxies (RFC 9112, Section 3.2.2).
+#: A request target in absolute form (`http://host/path`), which clients send to proxies (RFC 9112, Section 3.2.2).
 _ABSOLUTE_FORM: Final = re.compile(rb"(?i:https?)://([^/]+)(/.*)?")
 
 _log = Logger()
 
 
 class _Segment(BaseConverter):
-    """`<name>`: one segment of a path."""
+    """The URL converter for `<name>`: one path segment, percent-decoded to bytes."""
 
     def to_python(self, value: str) -> bytes:
         return unquote_to_bytes(value.encode("latin-1"))
 
 
 class _Rest(_Segment, PathConverter):
-    """`<path:name>`: the rest of a path. It may be empty, or begin with a slash as most keys of etcd's clients do."""
+    """The URL converter for `<path:name>`: the rest of a path. It may be empty, or begin with a slash as most etcd keys do."""
 
     regex = "(?s:.*)"
     part_isolating = False
 
 
 def new_app() -> Klein:
-    """Return an application for an `ApiResource`. It must get a route for all other paths and methods, `/<path:rest>`."""
+    """Return a Klein application for an `ApiResource`.
+
+    The caller must add a catch-all route, `/<path:rest>`, for all paths and methods that no other route matches.
+    """
     app = Klein()
     app.url_map.converters.update(default=_Segment, path=_Rest)
     app.url_map.merge_slashes = app.url_map.redirect_defaults = False
@@ -67,10 +72,12 @@ def new_app() -> Klein:
 
 
 class ApiResource(KleinResource):
-    """Serves an application whose endpoints take a Request, return a Response or a Deferred of it, and never fail.
+    """Serves an application whose endpoints take a Request, return a Response or a Deferred of one, and never fail.
 
-    `cluster` is sent in each response, and `memory` limits what waits for slow clients. Every server calls `refused` with a
-    request that it answers itself, and the response. `may_wait` returns whether a request can wait for any time, as for a lock.
+    - `cluster` is sent in the X-Hraft-Cluster header of each response.
+    - `memory` limits the data that is buffered for slow clients.
+    - `refused` is called with the request and the response whenever the server refuses a request without calling an endpoint.
+    - `may_wait` returns whether a request can block indefinitely, for example while it waits for a lock.
     """
 
     def __init__(
@@ -92,7 +99,7 @@ class ApiResource(KleinResource):
         self._methods = {method.encode(): method for rule in app.url_map.iter_rules() for method in rule.methods or ()}
         urls = {rule.rule for rule in app.url_map.iter_rules()}
         starts = sorted(url.partition("<path:")[0] for url in urls if "<path:" in url)
-        #: Paths with one rule for everything below them, such as /key/.
+        #: Path prefixes, such as /key/, below which a single URL rule matches everything. `match` caches one result per prefix.
         self._leaves = [start.encode() for start in starts if sum(url.startswith(start) for url in urls) == 1]
 
     def match(self, method: bytes, path: bytes) -> tuple[str, Any]:
@@ -105,13 +112,14 @@ class ApiResource(KleinResource):
         return self._cached_match(method, path)
 
     def _match(self, method: bytes, path: bytes) -> tuple[str, Any]:
-        # Werkzeug would take //key for /key, and `get` for GET. A proxy that restricts paths or methods does not.
+        # Werkzeug would treat //key as /key, and the method `get` as GET. A proxy that restricts paths or methods does not, so
+        # such requests could bypass it. Make sure that they do not match the normal routes.
         if path[:1] != b"/" or path[1:2] == b"/":
             path = b"/?" + path
         return self._urls.match(path.decode("latin-1"), self._methods.get(method, OTHER_METHOD))
 
     def respond(self, request: Request) -> Response | Deferred[Response]:
-        """Answer a request. Cancel the Deferred when the client has disconnected."""
+        """Pass a request to its endpoint, and return the response. The caller cancels the Deferred on a disconnect."""
         endpoint, arguments = self.match(request.method, request.path)
         return self.app.execute_endpoint(endpoint, request, **arguments)  # type: ignore[arg-type,return-value]
 
@@ -130,7 +138,7 @@ class ApiResource(KleinResource):
             return self.refuse(request, problem)
         exchange = _Exchange(request, self._memory, prefix)
         if not asked.path:
-            # The links of a page are relative, so its address must end with a slash.
+            # Redirect to the same path with a trailing slash, which the relative links in a page need.
             where = b"./%b/%b" % (prefix.rpartition(b"/")[2], b"?" + asked.query if asked.query else b"")
             exchange.send(Response(307, varying=((b"Location", where),)))
         else:
@@ -140,7 +148,7 @@ class ApiResource(KleinResource):
         return NOT_DONE_YET
 
     def refuse(self, request: Any, problem: Problem) -> bytes:
-        """Set the status and headers of an error in a request of twisted.web, and return the body for `render`."""
+        """Set the status and headers of `problem` on a twisted.web request, and return the body that `render` should return."""
         response = problem.refusal(request.method)
         self.refused(_request_of(request)[1], response)
         _set_head(request, response)
@@ -157,22 +165,24 @@ def _set_head(request: Any, response: Response, prefix: bytes = b"") -> None:
 
 
 def _request_of(request: Any) -> tuple[bytes, Request]:
-    """Return the path at which the resource is mounted, and a request of twisted.web as handlers see it.
+    """Convert a twisted.web request. Return the path prefix at which this resource is mounted, and the `Request`.
 
-    The path of the request is empty if nothing follows the prefix, not even a slash.
+    The path of the `Request` is empty if nothing follows the prefix, not even a slash.
     """
     target, _, query = request.uri.partition(b"?")
     prefix, path, host = b"", target, request.getHeader(b"host") or b""
     if target[:1] == b"/":
-        # `postpath` has the segments that are left for this resource, but they are decoded.
+        # `postpath` holds the segments below this resource, but they are already decoded. So use only their number, to split the
+        # raw target.
         prefix = target.rsplit(b"/", len(request.postpath))[0]
         path = target[len(prefix) :]
     elif (absolute := _ABSOLUTE_FORM.fullmatch(target)) is not None:
-        # twisted.web takes the scheme for a segment, so only the root of a Site gets these.
+        # twisted.web treats the scheme of an absolute URL as a path segment. So such a request only arrives here if this resource
+        # is the root of its Site, and the prefix is empty.
         host, path = absolute[1], absolute[2] or b"/"
     received = request.requestHeaders.getAllRawHeaders()
     headers = tuple((name.lower(), value) for name, values in received if name.lower() in MEANINGFUL for value in values)
-    request.content.seek(0)  # The application may have read it.
+    request.content.seek(0)  # Rewind, because the application that mounts this resource may already have read the body.
     body = request.content.read(limits.REQUEST_BODY_BYTES + 1)
     return prefix, Request(request.method, path, query, body, headers, host, address_of(request.getClientAddress()))
 
@@ -191,7 +201,7 @@ class _Exchange(StreamedResponse):
         request.notifyFinish().addBoth(self._ended)
 
     def send(self, response: Response) -> None:
-        """Send a response, or begin one without a known end."""
+        """Send a complete response, or begin a streaming response."""
         request = self._request
         if request is None:  # The client has disconnected.
             return
@@ -199,7 +209,8 @@ class _Exchange(StreamedResponse):
         if len(response.body) > UNCOUNTED_BYTES and request.method != b"HEAD":
             LargeBody(self, response.body, request.site.reactor)
             return
-        request.write(bytes(response.body))  # A body that was rendered in steps can be a bytearray.
+        # Convert to bytes, because a body that was rendered incrementally can be a bytearray.
+        request.write(bytes(response.body))
         if response.stream is None or request.method == b"HEAD":
             request.finish()
         else:
@@ -207,7 +218,7 @@ class _Exchange(StreamedResponse):
             response.stream(self)
 
     def fail(self, failure: Failure) -> None:
-        """Log a defect, and close the connection, so that the client does not wait."""
+        """Log an unexpected error, and abort the connection so that the client does not keep waiting."""
         _log.failure("a request could not be answered", failure)
         self.abort()
 
@@ -224,7 +235,8 @@ class _Exchange(StreamedResponse):
         if not self.is_chunked:
             self.write(data)
         elif self._request is not None and not self.is_revoked:
-            # twisted.web makes a chunk of each write, but clients of etcd expect one for each message, however large.
+            # The data is already chunked, so write it directly to the transport. twisted.web would turn each write into a chunk,
+            # but etcd clients expect exactly one chunk for each message, however large the message is.
             self.transport.write(data)
 
     def finish(self) -> None:

@@ -42,11 +42,14 @@ _log = Logger()
 
 @implementer(IProtocolNegotiationFactory)
 class HttpSite(ServerFactory):
-    """Serves at most `connections_count` clients at a time. When it is full, a new client replaces an idle one.
+    """The HTTP server factory. It serves at most `connections_count` clients at a time.
 
-    If there is none, the new client is a *guest*: it is refused unless its one request matches the patterns of `admission`.
-    The first bytes of gRPC do not show a renewal, so some of these guests stay for a moment.
-    `api` answers all requests until `serve` is called.
+    At that limit, a new client replaces an idle connection. If no connection can be replaced, the new client becomes a *guest*:
+    it may send one request, which is refused unless it matches the patterns in `admission`, as a lease renewal does. The first
+    bytes of a gRPC connection do not show whether it will renew a lease, so a limited number of gRPC guests may stay for a
+    moment.
+
+    `api` answers all requests until `serve` replaces it.
     """
 
     noisy = False
@@ -59,16 +62,16 @@ class HttpSite(ServerFactory):
         admission: Admission | None = None,
     ) -> None:
         self.connections_limit = connections_count
-        #: The application replaces it when its routes change.
+        #: The patterns of high-priority requests. The application replaces this object when its routes change.
         self.admission = admission or Admission()
         self._connections: dict[Connection, None] = {}
         self._idle: IdleConnections[Connection] = IdleConnections()
         self.waits_for = self._idle.add
-        #: When each guest has arrived, oldest first.
+        #: The guests (connections accepted beyond the limit) and their arrival times, oldest first.
         self._guests: dict[Connection, float] = {}
         #: Refused connections that are about to be closed, oldest first.
         self._refused: dict[Connection, None] = {}
-        #: Refused connections that were aborted. Their sockets stay open until the next turn of the reactor.
+        #: Refused connections that were aborted. Their sockets stay open until the next event loop iteration.
         self._aborted: set[Connection] = set()
         #: Number of refused connections since the start.
         self.refused_count = 0
@@ -78,7 +81,7 @@ class HttpSite(ServerFactory):
         self.clock = clock
         self.scheduler = Scheduler(clock)
         self.renewals = Renewals(clock)
-        #: For the events of sockets and timers. Thousands of connections can have one in the same turn.
+        #: The time budget for socket and timer events. Thousands of connections can have an event in one event loop iteration.
         self.events = LongWork(clock, CONNECTIONS_TURN_SECONDS)
         self.memory = MemoryBudget()
         self.api = api
@@ -94,9 +97,12 @@ class HttpSite(ServerFactory):
             self.end_streams()
 
     def end_streams(self) -> None:
-        """End all watches, backups and HTTP/2 connections when this node receives no more changes. Dashboards stay connected.
+        """End all watches, backups and HTTP/2 connections, because this node will receive no more changes.
 
-        Clients of etcd use all of their connections in turn, and do not repeat a write. So HTTP/2 is refused from now on.
+        Dashboards stay connected.
+
+        New HTTP/2 connections are refused from now on. etcd clients use their connections round-robin and do not retry writes, so
+        any write that they sent to this node would fail.
         """
         self._is_removed = True
         self.api.http2 = None
@@ -135,7 +141,8 @@ class HttpSite(ServerFactory):
     def buildProtocol(self, addr: IAddress | None) -> Any:
         sockets_count = len(self._connections) + len(self._guests) + len(self._refused) + len(self._aborted)
         if self._aborted and sockets_count >= self.connections_limit + limits.HTTP_REFUSED_COUNT + ACCEPTED_CONNECTIONS_COUNT:
-            # Several ports have accepted a burst in this turn. There is no file left even for a refusal.
+            # Several ports have accepted a burst of connections in this event loop iteration, and no file descriptor is left even
+            # for sending a refusal. Returning None closes the socket at once.
             self.refused_count += 1
             return None
         if self.is_stopping:
@@ -152,11 +159,11 @@ class HttpSite(ServerFactory):
 
     @property
     def is_busy(self) -> bool:
-        """Whether requests have used up their time in this turn."""
+        """Whether requests or lease renewals have used up their time budget in this event loop iteration."""
         return self.scheduler.is_over or self.renewals.is_over
 
     def after_renewals(self, function: Callable[[], object]) -> None:
-        """Call a function when the renewals that have reached this machine were passed on to the API."""
+        """Call `function` once all lease renewals that have already reached this machine have been passed to the API."""
 
         def after_requests() -> None:
             self.renewals.release()
@@ -168,11 +175,15 @@ class HttpSite(ServerFactory):
             else:
                 self.scheduler.later(after_requests)
 
-        # The reactor reads its sockets once. Then the renewals of gRPC wait among the other requests.
+        # Wait for each stage that a renewal can be in:
+        # 1. The zero delay lets the reactor read its sockets once.
+        # 2. `after_reading` waits for postponed socket events, and then for the queue of ordinary requests, which includes gRPC
+        #    renewals.
+        # 3. `after_requests` waits for the renewal queue.
         self.clock.callLater(0, after_reading)
 
     def admits_guest(self, data: bytes) -> bool:
-        """Return whether a guest is served, from its first bytes."""
+        """Return whether to serve a guest (a connection accepted beyond the limit), judging by the first bytes that it sent."""
         if data.startswith(PREFACE) and self.api.http2 is not None:
             return sum(isinstance(guest, Http2Connection) for guest in self._guests) < GRPC_GUESTS_COUNT
         return bool(self.admission.guests.match(data))
@@ -187,17 +198,20 @@ class HttpSite(ServerFactory):
             )
 
     def _make_room(self) -> bool:
-        """Refuse an idle client. Return False if there is none that has to give way."""
+        """Close an idle connection to make room for a new one. Return False if no connection may be closed."""
         connection = self._idle.replaceable(self.clock.seconds(), self.admission.has_logins)
         if connection is not None:
             connection.refuse(_too_many(self.connections_limit))
         return connection is not None
 
     def _make_room_for_guest(self) -> bool:
-        """Return whether there is a place for a guest. With logins, refuse a guest in a spare place that is no user for that.
+        """Return whether another guest (a connection beyond the limit) can be accepted, evicting a guest if necessary.
 
-        The oldest GUESTS_COUNT guests are never replaced. Otherwise, a crowd with slow handshakes would replace one another
-        before any request has arrived.
+        If authentication is on, there are spare slots beyond GUESTS_COUNT. A guest in a spare slot can be evicted after
+        GUEST_GRACE_SECONDS, unless it is busy with a request of an authenticated user.
+
+        The oldest GUESTS_COUNT guests are never evicted. Otherwise, many clients with slow TLS handshakes would evict one another
+        before any of their requests had arrived.
         """
         spare_count = SPARE_GUESTS_COUNT if self.admission.has_logins else 0
         if len(self._guests) < GUESTS_COUNT + spare_count:
@@ -216,9 +230,10 @@ class HttpSite(ServerFactory):
         return turn is not None and turn[0] is NEW and self.clock.seconds() - turn[1] < HTTP_GRACE_SECONDS
 
     def acceptableProtocols(self) -> list[bytes]:
-        """Return the protocols that clients of other TLS endpoints can choose (ALPN), the preferred one first.
+        """Return the protocols to offer through ALPN, in order of preference. Used when a Twisted endpoint provides the TLS.
 
-        Only the clients of etcd need HTTP/2, and offer nothing else. Browsers and curl offer both.
+        HTTP/1.1 is preferred, so browsers and curl, which offer both protocols, use it. Only etcd clients need HTTP/2, and they
+        offer nothing else.
         """
         return [b"http/1.1"] if self.api.http2 is None else [b"http/1.1", b"h2"]
 
@@ -230,7 +245,9 @@ class HttpSite(ServerFactory):
         else:
             self._connections[connection] = None
             self.memory.share_among(len(self._connections))
-        if self.is_stopping and isinstance(connection, Http2Connection):  # It has taken over from one that waited for its end.
+        # While the node is stopping, an HTTP/1 connection that was about to be closed can still switch to HTTP/2. The new
+        # connection must be shut down as well.
+        if self.is_stopping and isinstance(connection, Http2Connection):
             self.scheduler.endings.start(self._finish([connection]))
 
     def closed(self, connection: Connection) -> None:
@@ -241,7 +258,7 @@ class HttpSite(ServerFactory):
         self._check_drained()
 
     def refused(self, connection: Connection) -> None:
-        """Free the place of a refused connection, which lingers so that the client can read the response."""
+        """Stop counting a refused connection against the limit. It lingers so that the client can read the response."""
         if connection not in self._connections and connection not in self._guests:
             return
         self._forget(connection)
@@ -259,7 +276,8 @@ class HttpSite(ServerFactory):
             first = next(iter(self._refused))
             del self._refused[first]
             self._aborted.add(first)
-            # A graceful close lasts until the client reads, and with TLS until the client closes, too.
+            # Close at once. A graceful close would keep the socket open until the client has read the data, and with TLS until
+            # the client has closed its side.
             close_now(first.transport, self.clock)
 
     def _check_drained(self) -> None:
@@ -270,7 +288,7 @@ class HttpSite(ServerFactory):
 
 
 class MountedResource(Resource):
-    """What an `HttpSite` serves at the moment, for the twisted.web Site of an application."""
+    """A twisted.web resource that serves the current API of an `HttpSite`, for mounting in an application's own Site."""
 
     isLeaf = True
 
@@ -280,12 +298,15 @@ class MountedResource(Resource):
 
     def render(self, request: Any) -> Any:
         resource = self._site.api.resource
-        # The application's Site outlives the node, whose data would become older and older.
+        # Refuse requests once the node is stopping. The application's Site outlives the node, and would serve ever staler data.
         return resource.refuse(request, stopping()) if self._site.is_stopping else resource.render(request)
 
 
 def connections_count(files_count: int) -> int:
-    """Return the connection limit for a limit of open files, some of which are needed for peers, the disk and refused clients."""
+    """Return the connection limit that fits a limit of `files_count` file descriptors.
+
+    Some descriptors are reserved for connections to other nodes, data files and refused clients.
+    """
     return max(1, min(limits.HTTP_CONNECTIONS_COUNT, files_count - limits.RESERVED_FILES_COUNT))
 
 

@@ -1,5 +1,5 @@
 # mypy: allow-untyped-calls
-"""Event streams: responses without a known end that are sent as fast as their clients read."""
+"""Streaming responses, such as watches, which have no predetermined end and are sent as fast as their clients read."""
 
 from __future__ import annotations
 
@@ -14,43 +14,44 @@ from hraft.http.memory import UNCOUNTED_BYTES, MemoryBudget
 from hraft.http.messages import CLOSE, headers_of
 from hraft.net.sockets import lose_after
 
-#: A watcher whose machine does not acknowledge any data is disconnected after this time. It is longer than WATCH_UNREAD_SECONDS,
-#: so that a slow watcher still receives the reason.
+#: A watcher whose machine acknowledges no data for this long is disconnected. This is longer than WATCH_UNREAD_SECONDS, so that a
+#: watcher that is merely slow hits that timeout first, and receives an error message with the reason.
 WATCH_VANISHED_SECONDS = 60.0
 
 
 class Streaming(Protocol):
-    """A part of the API that sends responses without a known end."""
+    """A part of the API that sends streaming responses, such as watches."""
 
-    #: Whether they continue when the node was removed from its cluster.
+    #: Whether the streaming responses continue after the node has been removed from its cluster.
     is_open_after_removal: bool
 
     def stop(self) -> None:
-        """End all of them, and refuse new ones."""
+        """End all streaming responses, and refuse new ones."""
 
 
 class StreamedResponse(Protocol):
-    """The body of a response without a known end, on the HTTP port or in a twisted.web Site."""
+    """The body of a streaming response, either on the node's own HTTP port or in a twisted.web Site."""
 
-    #: The connection.
+    #: The transport of the client's connection.
     transport: Any
-    #: The budget for data that waits for the client.
+    #: The memory budget for data that the client has not read yet.
     memory: MemoryBudget
-    #: Whether `write_framed` takes chunks. HTTP/1.0 has none (RFC 9112, Section 6.1).
+    #: Whether `write_framed` expects data in chunked encoding. HTTP/1.0 does not support chunks (RFC 9112, Section 6.1).
     is_chunked: bool
     #: Called when the response has ended or the client has disconnected.
     when_ended: Callable[[], object] | None
-    #: Set when the user has lost the permission. Until `abort` follows, nothing is sent, not even the end of the response.
+    #: Set when the user has lost the permission for this response; a call of `abort` follows. In the meantime nothing is sent,
+    #: not even the end of the response.
     is_revoked: bool = False
 
     def register(self, producer: IPushProducer) -> None:
-        """Pause and resume a producer as the client reads. Stop it when the client has disconnected."""
+        """Register a producer, which is paused and resumed as the client reads, and stopped when the client disconnects."""
 
     def write(self, data: bytes) -> None:
         """Send data as one chunk."""
 
     def write_framed(self, data: bytes) -> None:
-        """Send data that consists of chunks if `is_chunked`."""
+        """Send data without adding chunk framing. If `is_chunked` is set, the data must already be encoded as chunks."""
 
     def finish(self) -> None:
         """End the response."""
@@ -64,7 +65,7 @@ _ListenerT = TypeVar("_ListenerT", contravariant=True)
 
 
 class Hub(Protocol[_ListenerT]):
-    """Sends events to streams. Each stream belongs to one listener of the hub."""
+    """Sends events to `EventStream`s. The hub identifies each stream by a listener object of its own type."""
 
     def is_full(self, listener: _ListenerT, /) -> None: ...
 
@@ -75,10 +76,10 @@ class Hub(Protocol[_ListenerT]):
 
 @implementer(IPushProducer)
 class EventStream(Generic[ListenerT]):
-    """The body of a response without a known end. It ends when the client disconnects or the hub calls `end`.
+    """The body of a streaming response. It ends when the client disconnects, or when the hub (the event source) calls `end`.
 
-    Memory per client is bounded: the transport buffers at most one portion, and the rest of the current message is shared by all
-    clients that receive it.
+    Memory per client is bounded. The transport buffers at most one portion of a large message, and the rest of that message is
+    shared by all clients that receive it.
     """
 
     def __init__(
@@ -88,10 +89,10 @@ class EventStream(Generic[ListenerT]):
         add: Callable[[EventStream[ListenerT]], ListenerT],
         is_framed: bool = False,
     ) -> None:
-        """Start the body of a response. `add` adds the stream to the hub and returns its listener.
+        """Start the body of a response. `add` registers this stream with the hub, and returns the hub's listener for it.
 
-        With `is_framed`, the messages are chunks if the response has any. Otherwise, the parts of a large message are separate
-        chunks.
+        With `is_framed`, the hub encodes each message as a chunk itself, if the response is chunked. Without it, each write
+        becomes a chunk, so a large message is split into several chunks.
         """
         self._response = response
         self._write_body = response.write_framed if is_framed else response.write
@@ -120,12 +121,12 @@ class EventStream(Generic[ListenerT]):
             self._message, self._rest = data, memoryview(data)
             self._send_rest()
         else:
-            # The client can resume from its last revision. An error message cannot be sent, because the rest of an earlier
-            # message may have to come first.
+            # The message exceeds the memory budget, so abort; the client can resume from its last revision. No error message is
+            # sent, because the client may first have to receive the rest of a partly sent message.
             self._response.abort()
 
     def end(self, last: bytes) -> None:
-        """Send the last message and close. If another message is incomplete, abort the connection instead."""
+        """Send the message `last` and end the response. If a message is only partly sent, abort the connection instead."""
         if self._is_over:
             return
         self._is_over = True
@@ -150,7 +151,7 @@ class EventStream(Generic[ListenerT]):
             self._hub.has_room(self._listener)
 
     def stopProducing(self) -> None:
-        """The client has disconnected."""
+        """Leave the hub and free the current message, because the client has disconnected."""
         self._is_over = True
         self._forget_message()
         # Break the reference cycle with the listener, because full garbage collections are rare by design.
@@ -177,7 +178,10 @@ class EventStream(Generic[ListenerT]):
 
 @implementer(IPushProducer)
 class LargeBody:
-    """Sends a body through twisted.web as the client reads. It counts for the memory budget meanwhile, as on the HTTP port."""
+    """Sends a large body through twisted.web in portions, as the client reads.
+
+    Until the body is sent, it counts against the memory budget, as it would on the node's own HTTP port.
+    """
 
     def __init__(self, response: StreamedResponse, body: bytes, clock: IReactorTime) -> None:
         self._response = response
@@ -187,7 +191,7 @@ class LargeBody:
         if not response.memory.hold(self, len(body)):
             response.abort()
             return
-        # twisted.web has no timeout while it sends a response.
+        # Abort if the client stops reading. twisted.web has no timeout of its own while it sends a response.
         self._timer = clock.callLater(limits.IDLE_CONNECTION_TIMEOUT_SECONDS, response.abort)
         response.register(self)
         self.resumeProducing()
@@ -215,8 +219,9 @@ class LargeBody:
 
 
 def event_stream_headers(content_type: bytes) -> tuple[tuple[bytes, bytes], ...]:
-    """Return the headers of an event stream. One keeps nginx from buffering it.
+    """Return the headers of an event stream. X-Accel-Buffering keeps nginx from buffering the stream.
 
-    The connection ends with the stream: a client that did not read it would not read the next response either.
+    The connection closes when the stream ends, because a client that did not read the stream would not read the next response
+    either.
     """
     return headers_of(content_type, (b"X-Accel-Buffering", b"no"), CLOSE)

@@ -1,10 +1,12 @@
-"""When HTTP requests are answered, within their share of a turn of the reactor (`hraft.turn_share`).
+"""Schedules HTTP requests within their time budget for each reactor turn, that is, each event loop iteration.
 
-With many clients, a turn has three passes: receive all requests, answer them, and send all responses. After each system call,
-Python finds little of its code in the caches of the processor, so it is faster to have none between two requests.
+The budgets are defined in `hraft.turn_share`.
 
-Small requests stop when they have used up their share, and continue in the next turns, in order. Expensive responses, such as
-large pages, are rendered in steps (`hraft.long_work`). So they delay each other, but not small requests.
+With many clients, a turn has three passes: receive all requests, answer them, and send all responses. This avoids system calls
+between two requests, which is faster because each system call evicts much of Python's code from the CPU caches.
+
+When small requests have used up their budget, the remaining ones continue in order in the following turns. Expensive responses,
+such as large pages, are rendered in steps (`hraft.long_work`), so they delay each other, but not small requests.
 """
 
 from __future__ import annotations
@@ -28,12 +30,14 @@ from hraft.turn_share import (
     TurnShare,
 )
 
-#: A single client has no others to wait for, and waiting costs a fifth of a read. So after a turn with one response, the next
-#: ones are sent immediately: twice as many after each such turn, up to this limit.
+#: The most responses in a row that are sent immediately, without waiting to be batched. With a single client there is nothing to
+#: batch, and the wait costs a fifth of the time of a read. So after an event loop iteration with only one response, the next few
+#: responses are sent immediately. Their number doubles after each such iteration, up to this limit.
 IMMEDIATE_COUNT: Final = 32
-#: After a turn with this many responses, all requests of a turn are received before the first one is answered.
+#: Batching starts after an event loop iteration with at least this many responses. While batching, all requests of an iteration
+#: are received before the first one is answered.
 BATCH_COUNT: Final = 4
-#: How long a regular renewal waits for others on a node with many clients.
+#: On a node with many clients, a periodic lease renewal waits up to this long to be batched with other renewals.
 GATHER_SECONDS: Final = 0.05
 
 T = TypeVar("T")
@@ -44,19 +48,24 @@ class Scheduler(TurnShare):
 
     def __init__(self, clock: IReactorTime, limit_seconds: float = REQUESTS_TURN_SECONDS) -> None:
         super().__init__(clock, limit_seconds)
-        #: For expensive responses.
+        #: Renders expensive responses in steps.
         self.long_work = LongWork(clock, SLICE_SECONDS, REQUESTS_TURN_SECONDS)
-        #: For ending many connections, streams or watches. The slice is short: sockets are closed in the next turn.
+        #: Ends large numbers of connections, streams or watches in steps. Its time slice is short, because the sockets are only
+        #: closed in the next event loop iteration, which takes additional time.
         self.endings = LongWork(clock, SLICE_SECONDS)
-        #: What the next turn will send.
+        #: The functions that will send the waiting responses in the next event loop iteration.
         self._unsent: deque[Callable[[], object]] = deque()
-        #: Number of responses that are sent immediately, and what it was after the last turn.
+        #: `immediate_count` is how many more responses are sent immediately instead of being batched. `_last_immediate_count` is
+        #: the value that it was last reset to.
         self.immediate_count = self._last_immediate_count = 0
         #: Whether connections should answer new requests `later`, together with those of the other clients.
         self.is_batching = False
 
     def send(self, send: Callable[[], object]) -> None:
-        """Send a response together with the others of this turn. The connection may be closed meanwhile."""
+        """Call `send` now, or together with the other responses of this event loop iteration.
+
+        By the time `send` is called, its connection may have been closed.
+        """
         if self.immediate_count:
             self.immediate_count -= 1
             send()
@@ -66,9 +75,9 @@ class Scheduler(TurnShare):
                 self._wake()
 
     def _send_all(self) -> int:
-        """Send the responses that wait, as far as there is time, and return their number."""
+        """Send waiting responses until the time budget is used up. Return how many were waiting, including any that remain."""
         unsent, count = self._unsent, len(self._unsent)
-        if count == 1:  # Without the cost of the clock.
+        if count == 1:  # Fast path: a single response needs no clock reading.
             unsent.popleft()()
         elif count:
             until_seconds = self.clock.seconds() + REQUESTS_TURN_SECONDS
@@ -94,7 +103,7 @@ class Scheduler(TurnShare):
 
 
 class Renewals(Scheduler):
-    """Schedules the renewals of leases. They have a queue and a share of their own, so they wait for no other request."""
+    """Schedules lease renewals. They have their own queue and time budget, so they never wait behind other requests."""
 
     def __init__(self, clock: IReactorTime) -> None:
         super().__init__(clock, RENEWALS_TURN_SECONDS)
@@ -102,7 +111,10 @@ class Renewals(Scheduler):
         self._timer: IDelayedCall | None = None
 
     def gather(self, function: Callable[[], object]) -> DeferredCall:
-        """Like `later`, but wait up to GATHER_SECONDS for others, to share the way to the leader and its round of heartbeats."""
+        """Schedule `function` like `later`, but wait up to GATHER_SECONDS for other renewals.
+
+        Renewals that run together share one trip to the leader and one round of the leader's heartbeats.
+        """
         call = DeferredCall(self, function)
         self._gathered[call] = None
         if self._timer is None:
@@ -110,7 +122,7 @@ class Renewals(Scheduler):
         return call
 
     def release(self) -> None:
-        """End the wait of the gathered calls."""
+        """Move the calls that `gather` has held back to the normal queue."""
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
         self._timer = None
@@ -128,21 +140,24 @@ class Renewals(Scheduler):
 
 # --- large requests ---------------------------------------------------------------------------------
 #
-# Entries are applied in order. If 64 clients write 1,000 keys each at the same moment, a small write would otherwise wait until
-# all 64,000 keys are applied. So requests with large bodies wait for each other, and a small one waits for at most one of them.
+# Log entries are applied in order. If 64 clients each wrote 1,000 keys at the same moment, a small write behind them would wait
+# until all 64,000 keys were applied. To prevent that, requests with large bodies wait for each other in a queue. A small request
+# then waits only for the large requests in progress: a single one, or several that fit within LARGE_REQUESTS_MICROSECONDS.
 
 #: Bodies of at least this size are large.
 LARGE_BODY_BYTES = 1024
-#: Estimated CPU time of the large requests that may be in progress at the same time.
+#: The limit on the total estimated CPU time of the large requests that are in progress at the same time.
 LARGE_REQUESTS_MICROSECONDS = 20_000
-#: For the estimate: CPU time per key and per byte, from receiving the request to applying its entry.
+#: The estimated CPU time for each key in a request, from receiving the request to applying its log entry.
 KEY_COST_MICROSECONDS = 15
+#: The estimated number of body bytes that are processed in one microsecond of CPU time.
 BYTES_PER_MICROSECOND = 100
 
 
 def estimated_microseconds(request: Request) -> int:
     """Estimate the CPU time that a node needs to read and apply a request. Keys cost far more than bytes."""
-    # A key and its value have four quotation marks. The body of a PUT is a single value.
+    # Estimate the keys in a POST body from its quotation marks: a JSON key and its value have four. The body of a PUT is a single
+    # value.
     keys_count = request.body.count(b'"') // 4 if request.method == b"POST" else 1
     return keys_count * KEY_COST_MICROSECONDS + len(request.body) // BYTES_PER_MICROSECOND
 
@@ -160,12 +175,15 @@ class _Waiting:
         self.arrived_at = arrived_at
         self.microseconds = estimated_microseconds(request)
         self.answer: Deferred[Any] = Deferred(lambda _: hung_up(self))
-        #: Set once it has started.
+        #: The Deferred of the call to `function`; None while the request is still queued.
         self.answering: Deferred[Any] | None = None
 
 
 class LargeRequests:
-    """The queue of one node. Requests start in the order of their arrival, a few milliseconds of estimated work at a time."""
+    """A node's queue for requests with large bodies.
+
+    Requests start in arrival order, as long as the estimated work in progress stays within LARGE_REQUESTS_MICROSECONDS.
+    """
 
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
@@ -174,9 +192,9 @@ class LargeRequests:
         self._next_turn: DeferredCall | None = None
 
     def answer(self, function: Callable[[Request], T | Deferred[T]], request: Request) -> Deferred[T]:
-        """Call `function` when it is this request's turn.
+        """Call `function(request)` once the large requests ahead of it leave room, and return a Deferred of its result.
 
-        Fails as the function does, or with ProposalDropped if it had to wait for too long.
+        The Deferred fails if the function fails, or with ProposalDropped if the request was queued for too long.
         """
         waiting = _Waiting(function, request, self._scheduler.clock.seconds(), self._hung_up)
         if self._waiting or not self._has_room(waiting, self._in_progress_microseconds):
@@ -186,7 +204,10 @@ class LargeRequests:
         return waiting.answer
 
     def _has_room(self, waiting: _Waiting, busy_microseconds: int) -> bool:
-        """Return whether this request may start now. A single request may always start, even above the limit."""
+        """Return whether a request may start while work estimated at `busy_microseconds` is in progress.
+
+        If nothing is in progress, a request may always start, even if it exceeds the limit by itself.
+        """
         return not busy_microseconds or busy_microseconds + waiting.microseconds <= LARGE_REQUESTS_MICROSECONDS
 
     def _hung_up(self, waiting: _Waiting) -> None:
@@ -198,7 +219,8 @@ class LargeRequests:
 
     def _start_some(self) -> None:
         self._next_turn = None
-        # Also count requests that are answered synchronously: parsing a rejected body takes time, too.
+        # Keep a local total, so that requests that finish synchronously still count in this loop. Even a body that is rejected
+        # takes time to parse.
         busy_microseconds = self._in_progress_microseconds
         while self._waiting and self._has_room(self._waiting[0], busy_microseconds):
             waiting = self._waiting.popleft()

@@ -15,7 +15,7 @@ import msgspec
 
 from hraft.errors import BadAddress
 
-#: First words of Twisted endpoint strings. A host with such a name must be written as host.domain.
+#: The prefixes of Twisted endpoint strings. A host that has one of these names must be written with its domain (host.domain).
 LISTENING_KINDS = ("tcp", "tcp4", "tcp6", "ssl", "unix", "systemd", "haproxy")
 
 _HOST_NAME = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?(\.[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?)*\.?")
@@ -44,7 +44,7 @@ class Address(msgspec.Struct, frozen=True):
 
     @property
     def dialable(self) -> Address:
-        """The same address, with localhost instead of all interfaces."""
+        """The address to connect to: the same address, except that "all interfaces" is replaced by localhost."""
         return Address("localhost", self.port) if self.is_everywhere else self
 
 
@@ -56,7 +56,7 @@ class HttpsAddress(Address, frozen=True):
 
 
 class MountedAddress(Address, frozen=True):
-    """The address of an HTTP API that is served below a path, by an application or a proxy."""
+    """The address of an HTTP API that an application or a proxy serves under a path prefix."""
 
     scheme: str
     path: str
@@ -75,12 +75,12 @@ class Endpoint(msgspec.Struct, frozen=True):
 
     @property
     def kind(self) -> str:
-        """The first word in lower case: tcp, ssl, unix ..."""
+        """The endpoint type, which is the part before the first colon, in lower case: tcp, ssl, unix and so on."""
         return self.description.partition(":")[0].lower()
 
 
 def check_no_user(addresses: str) -> None:
-    """Raise BadAddress if an address contains a user and a password (user:password@host). The error does not contain them."""
+    """Raise BadAddress if an address contains credentials (user:password@host). The error message does not repeat them."""
     if "@" in addresses:
         raise BadAddress(
             "an address cannot contain a user or password: remove everything before the @; `hraft` takes the user with --user, "
@@ -89,7 +89,7 @@ def check_no_user(addresses: str) -> None:
 
 
 def check_not_only_port(text: str) -> None:
-    """Raise BadAddress if a port stands in the place of host:port."""
+    """Raise BadAddress if `text` is only a port number where host:port is expected."""
     if _DIGITS.fullmatch(text):
         raise _bad(text, f"the host is missing: use host:{text}, such as localhost:{text}")
 
@@ -139,18 +139,24 @@ def parse_target(text: str, is_https: bool = False) -> Address:
 
 
 def parse_prefix(text: str, path: str) -> str:
-    """Return the path of the address `text`, below which the HTTP API is served, without a final slash. Raises BadAddress."""
+    """Validate `path`, the prefix under which the HTTP API is served, and return it without a trailing slash.
+
+    `text` is the whole address, for error messages. Raises BadAddress.
+    """
     prefix = path.removesuffix("/")
     if not all(map(_SEGMENT.fullmatch, prefix.split("/")[1:])):
         raise _bad(text, "write the path like /store, without a query, and percent-encode special characters")
     for route in ("/v1/kv", "/key"):
-        if prefix.endswith(route):  # The rest of each request would be taken for a key.
+        if prefix.endswith(route):  # With this prefix, the server would treat the rest of each request path as a key.
             raise _bad(text, f"omit {route}, which is a part of the API")
     return prefix
 
 
 def parse_advertised(text: str) -> Address:
-    """Parse the address that other nodes and clients use: no endpoint string, and not all interfaces. Raises BadAddress."""
+    """Parse the address at which other nodes and clients reach this node. Raises BadAddress.
+
+    Endpoint strings are rejected. An address that means all interfaces is replaced by localhost.
+    """
     if _kind(text) in LISTENING_KINDS:
         raise _bad(text, "other nodes need a complete address: use host:port")
     return parse_address(text).dialable
@@ -172,7 +178,7 @@ def place_of(http_address: str) -> str:
 
 
 def is_loopback(listening: Address | Endpoint) -> bool:
-    """Whether only processes on this machine can connect to the address, as far as its text shows."""
+    """Return whether only processes on this machine can connect to the address. Host names are not resolved."""
     if isinstance(listening, Endpoint):
         return listening.kind == "unix"
     host = listening.host

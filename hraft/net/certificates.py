@@ -42,7 +42,8 @@ from hraft.operating_system.files import (
 
 _T = TypeVar("_T")
 _Extension = TypeVar("_Extension", bound=x509.ExtensionType)
-#: What cryptography raises if it cannot read one of the extensions of a certificate, which OpenSSL may still accept.
+#: The exceptions that `cryptography` raises if it cannot parse a certificate's extensions. OpenSSL may still accept such a
+#: certificate.
 EXTENSION_ERRORS: Final = (ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType)
 
 
@@ -52,7 +53,7 @@ def read_ordinary(path: str, most_bytes: int) -> tuple[bytes, os.stat_result]:
     Returns up to `most_bytes` + 1 bytes, so that the caller can detect a file that is too long. Other kinds of files are errors:
     a pipe would block until another process writes to it, and could not be read again.
     """
-    if os.path.isdir(path):  # Windows would only say that access is denied.
+    if os.path.isdir(path):  # Check explicitly, because Windows would only report "access denied" for a directory.
         raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR))
     descriptor = os.open(path, os.O_RDONLY | O_NONBLOCK)
     with os.fdopen(descriptor, "rb", closefd=True) as file:
@@ -63,27 +64,31 @@ def read_ordinary(path: str, most_bytes: int) -> tuple[bytes, os.stat_result]:
 
 
 def is_anothers(owner: int) -> bool:
-    """Whether the owner of a file is neither root nor the user of this process. Such an owner can change it at any time."""
+    """Return whether the uid `owner` is neither root nor this process's user. Such an owner could change the file at any time."""
     return owner not in (0, user_id())
 
 
 # --- shared secret ----------------------------------------------------------------------------------
 #
 # Mutual TLS between nodes without a certificate authority: all nodes derive the same self-signed certificate from the secret, and
-# trust only that one. Deriving the key is slow on purpose, because every client sees the certificate and could otherwise test
-# many secrets quickly.
+# trust only that certificate. Deriving the key is deliberately slow. Any client that connects sees the certificate, and could
+# otherwise use it to test many guesses of the secret quickly.
 
 
-#: The host name in the certificate. All nodes share it, so clients expect this name instead of the real one.
+#: The host name in the certificate that is derived from the secret. All nodes share that certificate, so a connecting node
+#: verifies this name instead of the real host name.
 HOST: Final = "node.hraft.invalid"
 SECRET_BYTES_AT_LEAST: Final = 32
 _SECRET_BYTES_AT_MOST = 4096
-#: Takes 16 MiB of memory and about 50 ms.
+#: The scrypt cost parameter. With this value, deriving the key takes 16 MiB of memory and about 50 ms.
 _SCRYPT_COST = 2**14
 
 
 def read_secret(where: str, path: str) -> bytes:
-    """Return the secret in a file, without surrounding white space. Raises CertificateUnusable, which never contains it."""
+    """Return the secret in a file, without surrounding whitespace.
+
+    Raises CertificateUnusable. Its message never contains the secret. `where` is the option and the path, for that message.
+    """
     try:
         data, found = read_ordinary(path, _SECRET_BYTES_AT_MOST)
     except OSError as error:
@@ -100,13 +105,13 @@ def read_secret(where: str, path: str) -> bytes:
 
 
 def certificate_of(secret: bytes) -> tuple[x509.Certificate, Ed25519PrivateKey]:
-    """Derive the certificate and its key: the same bytes on every node, since Ed25519 signs without randomness."""
+    """Derive a certificate and its key from the secret. Every node gets the same bytes, because Ed25519 is deterministic."""
     derived = Scrypt(salt=b"hraft --raft-secret", length=32, n=_SCRYPT_COST, r=8, p=1).derive(secret)
     key = Ed25519PrivateKey.from_private_bytes(derived)
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, HOST)])
     certificate = (
         x509.CertificateBuilder(subject_name=name, issuer_name=name, public_key=key.public_key(), serial_number=1)
-        # The certificate is valid for as long as the secret is used, so it never expires.
+        # The certificate must stay valid for as long as the secret is used, so it never expires.
         .not_valid_before(datetime(1970, 1, 2, tzinfo=timezone.utc))
         .not_valid_after(datetime(9999, 12, 31, tzinfo=timezone.utc))
         .add_extension(x509.SubjectAlternativeName([x509.DNSName(HOST)]), critical=False)
@@ -118,7 +123,7 @@ def certificate_of(secret: bytes) -> tuple[x509.Certificate, Ed25519PrivateKey]:
 # --- files ------------------------------------------------------------------------------------------
 
 
-#: The uses of a certificate.
+#: The extended key usages that allow a certificate to be used by a TLS server and by a TLS client.
 SERVER: Final = ExtendedKeyUsageOID.SERVER_AUTH
 CLIENT: Final = ExtendedKeyUsageOID.CLIENT_AUTH
 _USAGES: Final = {SERVER: "servers (serverAuth)", CLIENT: "clients (clientAuth)"}
@@ -126,11 +131,13 @@ _USAGES: Final = {SERVER: "servers (serverAuth)", CLIENT: "clients (clientAuth)"
 
 @dataclass(frozen=True, slots=True)
 class CertificateFiles:
-    """Paths of PEM files, or of a file with a `secret` that both ends share.
+    """The paths of the PEM files for one end of a TLS connection, or of a file with a `secret` that both ends share.
 
-    The file `certificate` may also contain intermediate certificates. `authorities` verify the other end. `labels` are the
-    command line options of the first three, for error messages. `roots` are authorities that the other end probably verifies
-    `certificate` with; only their expiry is used.
+    - `certificate` is this end's certificate. The file may also contain intermediate certificates.
+    - `authorities` holds the CA certificates with which this end verifies the other end.
+    - `labels` are the command line options for `certificate`, `key` and `authorities`, for error messages.
+    - `roots` holds the CA certificates with which the other end probably verifies `certificate`. They are only used to work out
+      when the chain expires.
     """
 
     certificate: str | None = None
@@ -151,12 +158,12 @@ class CertificateFiles:
         return bool(self.paths)
 
 
-#: How the description of a certificate begins if it is that of an authority.
+#: The prefix of `Expiry.certificate` if the expiring certificate is a CA certificate.
 AUTHORITY_WORDS: Final = "the authority"
 
 
 class Expiry(NamedTuple):
-    """When a certificate expires, in UTC, and its description with its file."""
+    """When a certificate expires (`at`, in UTC), and a description of the certificate that names its file."""
 
     at: datetime
     certificate: str
@@ -164,14 +171,14 @@ class Expiry(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class CertificateAndKey:
-    """The contents of the files. Without `authorities`, those of the system are trusted."""
+    """The loaded contents of `CertificateFiles`. If `authorities` is empty, a client trusts the system's CA certificates."""
 
     chain: tuple[x509.Certificate, ...] = ()
     key: Any = None
     authorities: tuple[crypto.X509, ...] = ()
     #: Problems that do not prevent the use of the files.
     warnings: tuple[str, ...] = ()
-    #: The first to expire of the certificates that a connection needs; None without an own certificate.
+    #: The earliest expiry among the certificates that a connection needs; None if this end has no certificate of its own.
     expiry: Expiry | None = None
 
     @property
@@ -188,9 +195,12 @@ class CertificateAndKey:
 def load(
     files: CertificateFiles, usages: Sequence[x509.ObjectIdentifier], now: float, one_authority: bool = False
 ) -> CertificateAndKey:
-    """Read and check the files. `now` is in seconds since the epoch. Raises CertificateUnusable.
+    """Read and check the certificate files. Raises CertificateUnusable.
 
-    With `one_authority`, the authorities must also have signed this end's certificate, as for connections between nodes.
+    The certificate must allow each of the `usages`, and be valid at `now` (seconds since the epoch).
+
+    `one_authority` is for connections between nodes, where both ends use the same CA. This end's own certificate must then be
+    signed by a CA in `files.authorities`.
     """
     if files.secret is not None:
         where = f"--raft-secret {files.secret}"
@@ -230,7 +240,7 @@ def load(
 
 
 def objection_to_host(certificate: x509.Certificate, host: str) -> str:
-    """Return why a certificate does not match a host, by its subject alternative names (RFC 9525); empty if it does."""
+    """Return why a certificate's subject alternative names do not match `host` (RFC 9525), or "" if they match."""
     try:
         if is_ip(host):
             verify_certificate_ip_address(certificate, host.partition("%")[0])
@@ -242,7 +252,10 @@ def objection_to_host(certificate: x509.Certificate, host: str) -> str:
 
 
 def is_common_name(certificate: x509.Certificate, host: str) -> bool:
-    """Whether a certificate without host names has this one as its common name. OpenSSL, and so Python and curl, accept that."""
+    """Return whether a certificate has no DNS alternative names, and its common name matches `host`.
+
+    OpenSSL accepts such a certificate, and so do Python and curl.
+    """
     try:
         alternatives = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         if alternatives.get_values_for_type(x509.DNSName):
@@ -255,9 +268,10 @@ def is_common_name(certificate: x509.Certificate, host: str) -> bool:
 
 
 def objection_to_node(certificate: x509.Certificate) -> str:
-    """Return why a certificate does not belong to a node; empty if it does.
+    """Return why a certificate is not a valid node certificate, or "" if it is.
 
-    The same authority may also sign certificates of clients. Those are for clients only, or contain no host name.
+    The CA of the nodes may also sign client certificates, which must not pass as nodes. A client certificate is recognized
+    because it lacks the serverAuth usage, or contains no host name.
     """
     if not is_for(certificate, SERVER):
         return "the certificate is for clients, not for nodes: its extended key usage lacks serverAuth"
@@ -308,7 +322,10 @@ def read_certificates(where: str, path: str) -> list[x509.Certificate]:
 
 
 def _authorities(where: str, path: str) -> tuple[crypto.X509, ...]:
-    """Read authorities with OpenSSL, as all clients do: cryptography rejects some old ones, such as those with the number 0."""
+    """Read CA certificates with OpenSSL, as all clients do.
+
+    `cryptography` is not used, because it rejects some old CA certificates, such as those with the serial number 0.
+    """
     blocks = _found(where, path, certificates_in)
     try:
         return tuple(crypto.load_certificate(crypto.FILETYPE_PEM, block.encode()) for block in blocks)
@@ -326,12 +343,20 @@ def _key(where: str, path: str) -> Any:
 
 @lru_cache(4)
 def _parsed_key(block: str) -> Any:
-    """A node reads invalid files again and again, and the check of a long RSA key stops its reactor for half a second."""
+    """Parse a PEM private key.
+
+    The result is cached: a node rereads its certificate files for as long as they are invalid, and validating a long RSA key
+    blocks the reactor for half a second.
+    """
     return serialization.load_pem_private_key(block.encode(), None)
 
 
 def _objections_to_encoding(secret: bytes) -> Iterator[str]:
-    """All nodes derive their certificate from the same bytes. So a secret is used as it is, whatever an editor has added."""
+    """Yield a warning if the secret begins with a byte order mark.
+
+    The mark is not removed. All nodes must derive their certificate from the same bytes, so the secret is used as it is,
+    including anything that an editor has added.
+    """
     if secret.startswith((BOM_UTF8, *UTF_16_MARKS)):
         yield (
             "begins with a byte order mark, which counts as a part of the secret: nodes with the same text in another encoding "
@@ -351,11 +376,13 @@ def _found(where: str, path: str, search: Callable[[bytes], _T]) -> _T:
 
 
 def _chain(found: Sequence[x509.Certificate], key: Any) -> tuple[x509.Certificate, ...]:
-    """Return the certificates with that of the key first, as TLS requires it. Empty if the key belongs to none of them."""
+    """Return the certificates with the one that matches `key` first, as TLS requires. Return () if none matches."""
     for position, certificate in enumerate(found):
-        with suppress(UnsupportedAlgorithm, ValueError):  # A key that cannot be read is not the one that was read.
+        # Skip a certificate whose public key cannot be parsed. It cannot match `key`, which was parsed successfully.
+        with suppress(UnsupportedAlgorithm, ValueError):
             if _public(certificate.public_key()) == _public(key.public_key()):
-                # Files that begin with the authorities usually have the opposite order.
+                # Reverse the certificates before the match: a file that begins with the CAs usually lists the chain from the root
+                # down.
                 return (certificate, *reversed(found[:position]), *found[position + 1 :])
     return ()
 
@@ -367,7 +394,10 @@ def is_authority(certificate: x509.Certificate) -> bool:
 
 
 def issuers_in(chain: Sequence[x509.Certificate]) -> list[x509.Certificate]:
-    """Return the first certificate, its issuer among the others, and so on. Of two with one name, the later to expire counts."""
+    """Return the first certificate of `chain`, then its issuer, then that issuer's issuer, as far as `chain` contains them.
+
+    If two certificates have the issuer's name, the one that expires later is chosen.
+    """
     path = [chain[0]]
     while path[-1].issuer != path[-1].subject:
         issuers = [each for each in chain if each.subject == path[-1].issuer and each not in path]
@@ -388,7 +418,10 @@ def _check_time(where: str, certificate: x509.Certificate, now: float) -> None:
 
 
 def _objections_to_others(others: Sequence[x509.Certificate], now: float) -> Iterator[str]:
-    """Intermediate certificates are offers: the other end may know another way to an authority that it trusts."""
+    """Yield a warning for each expired intermediate certificate.
+
+    This is not an error, because the other end may be able to build a different path to a CA that it trusts.
+    """
     for each in others:
         if each.not_valid_after_utc.timestamp() < now:
             name = each.subject.rfc4514_string()
@@ -396,7 +429,7 @@ def _objections_to_others(others: Sequence[x509.Certificate], now: float) -> Ite
 
 
 def trust(store: crypto.X509Store, authorities: Sequence[crypto.X509]) -> None:
-    """Add authorities. An intermediate one suffices, without the root that has signed it, as in curl and Python 3.13."""
+    """Add trusted CA certificates to `store`. An intermediate CA is trusted even without its root, as in curl and Python 3.13."""
     store.set_flags(crypto.X509StoreFlags.PARTIAL_CHAIN)
     for authority in authorities:
         store.add_cert(authority)
@@ -419,7 +452,7 @@ def _public(key: Any) -> bytes:
 
 
 def subject_of(certificate: crypto.X509) -> str:
-    """Return the name of a certificate for messages, also of one that cryptography rejects."""
+    """Return the subject of a certificate, for messages. This works even for a certificate that `cryptography` rejects."""
     text = crypto.dump_certificate(crypto.FILETYPE_TEXT, certificate).decode("utf-8", "replace")
     found = re.search(r"^ +Subject: (.*)", text, re.MULTILINE)
     return found[1].replace(" = ", "=")[:200] if found else ""
@@ -428,7 +461,7 @@ def subject_of(certificate: crypto.X509) -> str:
 def _expiry_between_nodes(
     files: CertificateFiles, chain: Sequence[x509.Certificate], authorities: Sequence[crypto.X509], now: float
 ) -> Expiry:
-    """Return the expiry of a chain that the authorities must accept now. Raises CertificateUnusable."""
+    """Return when a node's certificate chain expires. Raises CertificateUnusable unless `authorities` accept the chain now."""
     where = f"{files.labels[0]} {files.certificate}"
     try:
         return _described(_end_of_trust(chain, authorities, now), files, chain, files.authorities)
@@ -441,21 +474,23 @@ def _expiry_between_nodes(
 
 
 def _expiry(files: CertificateFiles, chain: Sequence[x509.Certificate], authorities: Sequence[crypto.X509], now: float) -> Expiry:
-    """Return the expiry of a chain that the other end verifies with authorities of its own."""
+    """Return the earliest expiry among the certificates needed when the other end verifies `chain` with its own CAs."""
     needed = [_described(crypto.X509.from_cryptography(each), files, chain, None) for each in issuers_in(chain)]
     if files.roots is not None:
-        with suppress(CertificateUnusable, crypto.X509StoreContextError):  # They may be for another purpose.
+        # Ignore the roots if they are unreadable or do not verify the chain, because they may be meant for another purpose.
+        with suppress(CertificateUnusable, crypto.X509StoreContextError):
             roots = _authorities(files.roots, files.roots)
             needed = [_described(_end_of_trust(chain, roots, now), files, chain, files.roots)]
-    if authorities:  # The other end needs one of them, but it is not known which.
+    # The other end's certificate depends on one of these CAs. It is unknown which, so assume the CA that expires last.
+    if authorities:
         needed.append(_described(max(authorities, key=_not_after), files, chain, files.authorities))
     return min(needed, key=lambda expiry: expiry.at)
 
 
 def _end_of_trust(chain: Sequence[x509.Certificate], authorities: Sequence[crypto.X509], now: float) -> crypto.X509:
-    """Return the certificate with whose expiry the authorities stop accepting a chain.
+    """Return the certificate whose expiry makes `authorities` stop accepting `chain`.
 
-    Raises X509StoreContextError if they do not accept it now.
+    Raises X509StoreContextError if they do not accept the chain at `now`.
     """
     certificate, *between = map(crypto.X509.from_cryptography, chain)
 
@@ -466,7 +501,8 @@ def _end_of_trust(chain: Sequence[x509.Certificate], authorities: Sequence[crypt
         return min(crypto.X509StoreContext(store, certificate, between).get_verified_chain(), key=_not_after)
 
     first = first_to_expire(datetime.fromtimestamp(now, timezone.utc))
-    # After that, another certificate of the same authority may take its place.
+    # When `first` expires, another certificate of the same CA may keep the chain valid. So verify again just after each expiry,
+    # until verification fails.
     with suppress(crypto.X509StoreContextError, OverflowError):
         while _not_after(later := first_to_expire(_not_after(first) + timedelta(seconds=1))) > _not_after(first):
             first = later
@@ -474,7 +510,7 @@ def _end_of_trust(chain: Sequence[x509.Certificate], authorities: Sequence[crypt
 
 
 def _described(certificate: crypto.X509, files: CertificateFiles, chain: Sequence[x509.Certificate], other: str | None) -> Expiry:
-    """Return the expiry of a certificate that is in the chain, or else in the file `other`."""
+    """Return the `Expiry` of a certificate. Its description names the chain's file, or `other` if it is not in `chain`."""
     encoded = crypto.dump_certificate(crypto.FILETYPE_ASN1, certificate)
     own = [each.public_bytes(serialization.Encoding.DER) for each in chain]
     what = "the certificate" if encoded == own[0] else f"{AUTHORITY_WORDS} {subject_of(certificate)}"

@@ -1,6 +1,6 @@
-"""Finds certificates and keys in PEM files, for nodes and for all clients. Imports little, so that scripts start fast.
+"""Extracts certificates and keys from PEM files, for nodes and all clients. It imports little, so that scripts start fast.
 
-PEM is ASCII text, but files are edited, copied and joined. So these differences do not matter: line ends, indentation, UTF-16,
+PEM is ASCII text, but people edit, copy and concatenate the files. So the parser tolerates any line endings, indentation, UTF-16,
 byte order marks, text around the blocks, and blocks without a newline between them.
 """
 
@@ -13,7 +13,8 @@ from collections.abc import Iterator
 PEM_FILE_BYTES = 1024 * 1024
 
 _BEGIN = re.compile(r"-----\s*BEGIN\s+([A-Z0-9 ]*[A-Z0-9])\s*-----")
-#: White space, invisible characters, and the line ends `\n` of a file that was quoted for JSON or an environment variable.
+#: What is removed before base64 decoding: whitespace, invisible characters, and literal `\n` escapes, which remain when a file
+#: was quoted for JSON or for an environment variable.
 _NOT_BASE64 = re.compile(r"\\[nr]|[^A-Za-z0-9+/=]")
 _TRUSTED = "TRUSTED CERTIFICATE"
 _CERTIFICATES = ("CERTIFICATE", "X509 CERTIFICATE", _TRUSTED)
@@ -21,13 +22,13 @@ _KEYS = ("PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY", "DSA PRIVATE KEY", 
 
 
 def certificates_in(data: bytes) -> list[str]:
-    """Return each certificate in a file as a PEM block. Raises ValueError with the reason if there is none, or a damaged one."""
+    """Return each certificate in a file as a PEM block. Raises ValueError if there is none, or if one is damaged."""
     found = []
     for label, body in _blocks(data):
         if label in _CERTIFICATES:
             der = _decoded(label, body)
             if label == _TRUSTED:
-                # What OpenSSL trusts the certificate for follows after it.
+                # Keep only the certificate itself: in this format, OpenSSL appends trust settings to it.
                 der = der[: 4 + int.from_bytes(der[2:4], "big")]
             found.append(_block("CERTIFICATE", der))
     if not found:
@@ -36,7 +37,7 @@ def certificates_in(data: bytes) -> list[str]:
 
 
 def key_in(data: bytes) -> str:
-    """Return the first private key in a file as a PEM block. Raises ValueError with the reason if there is none to use."""
+    """Return the first private key in a file as a PEM block. Raises ValueError if it is missing, encrypted or damaged."""
     for label, body in _blocks(data):
         if label in _KEYS:
             if "ENCRYPTED" in label or "ENCRYPTED" in body:
@@ -49,7 +50,7 @@ def _blocks(data: bytes) -> Iterator[tuple[str, str]]:
     """Yield the label and the text of each block."""
     if len(data) > PEM_FILE_BYTES:
         raise ValueError(f"it is longer than {PEM_FILE_BYTES} bytes")
-    # UTF-16 is ASCII with zero bytes between the characters.
+    # Removing the zero bytes turns UTF-16 text into ASCII.
     _, *parts = _BEGIN.split(data.replace(b"\0", b"").decode("ascii", "replace"))
     for label, rest in zip(parts[::2], parts[1::2], strict=True):
         body, end, _ = rest.partition(f"END {label}")

@@ -1,7 +1,9 @@
-"""Reads passwords and tokens as people save and pass them: in files, on stdin, in variables and in arguments.
+"""Reads passwords and tokens from files, stdin, environment variables and arguments.
 
-Editors, shells and templates add characters that nobody sees. They are removed, or the error names them. No error contains the
-text itself, not even as the name of a file, because a secret is often passed where its file is expected.
+Editors, shells and templates often add invisible characters. These are either removed or named in the error message.
+
+No error message contains the secret. The name of a missing file is not shown either, because people often pass the secret itself
+where a file name is expected.
 """
 
 from __future__ import annotations
@@ -19,14 +21,15 @@ from hraft.operating_system.files import (
 WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
 _LINE_BYTES = 4096
 _QUOTES = "\"'`\u2018\u2019\u201c\u201d\u201e\xab\xbb"
-#: The beginning of UTF-16 text.
+#: The byte order marks with which UTF-16 text begins.
 UTF_16_MARKS = (b"\xff\xfe", b"\xfe\xff")
 
 
 def exposure(mode: int) -> str:
-    """Return why a file with these permissions keeps no secret, and the cure; an empty string if it does.
+    """Return a message if the file mode `mode` is unsafe for a secret, or an empty string if it is safe.
 
-    Its group may read it: that is how Kubernetes and systemd pass secrets to a user other than root.
+    The message names the problem and how to fix it. Read access for the group is allowed, because that is how Kubernetes and
+    systemd pass secrets to a user other than root.
     """
     if not mode & (WRITABLE_BY_OTHERS | stat.S_IROTH):
         return ""
@@ -35,14 +38,15 @@ def exposure(mode: int) -> str:
 
 
 def read_secret(path: str, option: str) -> str:
-    """Return the secret in the first line of a file that passes `exposure`, or of stdin (`-`).
+    """Return the secret in the first line of a file, or of stdin if `path` is `-`.
 
-    `option` passed the path. Raises BadUserFile.
+    `option` is the name of the option that supplied the path, for error messages. Raises BadUserFile, also if `exposure` finds
+    the file's permissions unsafe.
     """
     where = "stdin" if path == "-" else path
     try:
         with nullcontext(sys.stdin.buffer) if path == "-" else open(path, "rb") as file:
-            # The permissions of stdin are not checked, because the caller has opened it.
+            # The permissions of stdin are not checked, because it was opened by whatever started this process.
             mode = 0 if path == "-" else permissions_of(os.fstat(file.fileno()))
             line = file.readline(_LINE_BYTES + 1)
     except (OSError, ValueError) as error:
@@ -60,7 +64,10 @@ def read_secret(path: str, option: str) -> str:
 
 
 def visible(text: str, source: str) -> str:
-    """Return a secret without a byte order mark and without the line end after it. Raises BadUserFile, which names `source`."""
+    """Return a secret without a leading byte order mark and trailing line endings.
+
+    Raises BadUserFile if the secret has several lines. `source` describes its origin, for the error message.
+    """
     secret = text.lstrip("\ufeff").rstrip("\r\n")
     if "\n" in secret or "\r" in secret:
         raise BadUserFile(f"{source} has more than one line, but a secret has one")
@@ -68,12 +75,12 @@ def visible(text: str, source: str) -> str:
 
 
 def is_in_quotes(text: str) -> bool:
-    """Whether quotation marks surround a text. Shells remove them, but files and `docker --env-file` keep them."""
+    """Return whether `text` is enclosed in quotation marks. Shells remove them, but files and `docker --env-file` keep them."""
     return len(text) > 1 and text[0] in _QUOTES and text[-1] in _QUOTES
 
 
 def unreadable(path: str, option: str, error: Exception) -> str:
-    """Return the error message for a file with a secret that cannot be read. `option` has passed the path."""
+    """Return the error message for a secret file that cannot be read. `option` is the option that supplied the path."""
     if not os.path.lexists(path):
         return f"{option}: there is no such file; pass the name of a file, and not the secret itself"
     return f"{option} {path} cannot be read: {error.strerror if isinstance(error, OSError) else error}"

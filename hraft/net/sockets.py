@@ -1,4 +1,4 @@
-"""Listening sockets, client endpoints, and functions that send data without waiting for the next reactor turn.
+"""Listening sockets, client endpoints, and functions that send data without waiting for the next event loop iteration.
 
 Listening is synchronous, so that a node whose port is in use fails to start instead of running without that port.
 """
@@ -26,21 +26,25 @@ from hraft.errors import BadAddress, PortUnusable
 from hraft.net.addresses import Address, Endpoint
 from hraft.operating_system.network import TCP_NOTSENT_LOWAT, allow_restart, skip_reset_connections, socket_error_text
 
-#: Connections that the kernel keeps while the reactor is busy.
+#: The listen backlog: how many connections the kernel queues while the reactor is too busy to accept them.
 BACKLOG_CONNECTIONS_COUNT = 4096
-#: Connections that are accepted in one reactor turn, from clients and from other nodes. A full port aborts as many, and their
-#: sockets are closed in the next turn. They are among the 64 files in `limits.RESERVED_FILES_COUNT`.
+#: How many client connections a port accepts in one event loop iteration. A port at its connection limit aborts the same number,
+#: and their sockets stay open until the next iteration. The 64 spare file descriptors in `limits.RESERVED_FILES_COUNT` cover
+#: those sockets.
 ACCEPTED_CONNECTIONS_COUNT = 32
+#: Like ACCEPTED_CONNECTIONS_COUNT, but for connections from other nodes.
 ACCEPTED_PEERS_COUNT = 4
-#: Data that the kernel takes for a connection before it can send it: see `limit_unsent`.
+#: How much unsent data the kernel buffers for a connection. See `limit_unsent`.
 UNSENT_BYTES = 128 * 1024
 
 #: How long to wait for a TCP connection, unless the caller passes another value.
 CONNECT_TIMEOUT_SECONDS = 30.0
-#: Twisted waits this long after each address of a host, also after the last one has refused. With its default, a node that is
-#: down would look like a slow network to `Caller.check_clusters`.
+#: The delay between connection attempts to the addresses of one host. Twisted also waits this long after the last address has
+#: refused the connection. With Twisted's longer default, `Caller.check_clusters` would mistake a node that is down for a slow
+#: network.
 _NEXT_ADDRESS_SECONDS = 0.05
-#: A name may resolve to an address of a family that this machine has switched off (often ::1 in containers).
+#: The errors from binding to an address family that is disabled on this machine. A host name may still resolve to such an
+#: address, often ::1 in containers.
 _FAMILY_ABSENT = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
 
 
@@ -57,7 +61,7 @@ class Listener:
         return port
 
     def stop(self) -> Deferred[Any]:
-        """Accept no more connections. Open ones are kept. Can be called again."""
+        """Stop accepting connections. Open connections are kept. Calling this more than once is harmless."""
         ports, self._ports = self._ports, []
         return gatherResults([maybeDeferred(port.stopListening) for port in ports])
 
@@ -65,23 +69,28 @@ class Listener:
 def listen(
     reactor: Any, where: Address | Endpoint, factory: IProtocolFactory, accepted_count: int = ACCEPTED_CONNECTIONS_COUNT
 ) -> Listener:
-    """Listen on an address, and accept `accepted_count` connections in each turn. Raises PortUnusable or BadAddress."""
+    """Listen on an address, accepting up to `accepted_count` connections per event loop iteration.
+
+    Raises PortUnusable or BadAddress.
+    """
     if isinstance(where, Endpoint):
         ports = [_listen_on_endpoint(reactor, where, factory)]
     else:
         ports = [_adopt(reactor, bound, factory) for bound in _bind(where)]
     for port in ports:
-        if hasattr(port, "doRead"):  # The endpoint of a plugin may return any object.
+        if hasattr(port, "doRead"):  # An endpoint from a Twisted plugin may return a port without `doRead`.
             _accept_few_at_a_time(port, accepted_count)
     return Listener(ports)
 
 
 def host_endpoint(reactor: Any, host: str, port: int, timeout_seconds: float = CONNECT_TIMEOUT_SECONDS) -> IStreamClientEndpoint:
     """Return the endpoint that connects to a host name or IP address (IPv6 without brackets)."""
-    if isIPAddress(host):  # Otherwise a thread would look it up, and go on after a cancellation.
+    # Connect to an IPv4 address directly. HostnameEndpoint would resolve it in a thread, which keeps running even if the attempt
+    # is cancelled.
+    if isIPAddress(host):
         return TCP4ClientEndpoint(reactor, host, port, timeout=timeout_seconds)
     endpoint: Any = HostnameEndpoint(reactor, host, port, timeout=timeout_seconds, attemptDelay=_NEXT_ADDRESS_SECONDS)
-    # Twisted refuses to resolve names that are invalid under IDNA, such as those of Docker Compose, which have underscores.
+    # Disable Twisted's check that the name is valid under IDNA. It would reject Docker Compose names, which have underscores.
     endpoint._badHostname = False
     return cast(IStreamClientEndpoint, endpoint)
 
@@ -91,7 +100,7 @@ def _listen_on_endpoint(reactor: Any, where: Endpoint, factory: IProtocolFactory
         endpoint = serverFromString(reactor, where.description)
     except LookupError as error:
         raise BadAddress(_not_handed_over(where, error)) from error
-    except Exception as error:  # string parsers are plugins, and some read key files
+    except Exception as error:  # Any exception is possible: endpoint parsers are plugins, and some of them read key files.
         raise BadAddress(f"bad address {where.description!r}: {_one_line(error)}") from error
     results: list[Any] = []
     endpoint.listen(factory).addBoth(results.append)
@@ -100,14 +109,17 @@ def _listen_on_endpoint(reactor: Any, where: Endpoint, factory: IProtocolFactory
     if hasattr(results[0], "getErrorMessage"):
         raise PortUnusable(f"cannot listen on {where}: {_one_line(results[0].value)}")
     port: IListeningPort = results[0]
-    # Twisted's default is 50. A socket of systemd has the backlog of its unit.
+    # Raise the backlog from Twisted's default of 50, unless the endpoint sets one. A systemd socket gets it from its unit file.
     if isinstance(port, tcp.Port) and "systemd:" not in where.description and "backlog=" not in where.description:
         port.socket.listen(BACKLOG_CONNECTIONS_COUNT)
     return port
 
 
 def _not_handed_over(where: Endpoint, error: LookupError) -> str:
-    """Explain a failed lookup. For a missing systemd socket, Twisted's error contains only its name or index."""
+    """Return the message for a LookupError from `serverFromString`.
+
+    If a systemd socket is missing, Twisted's error contains only the socket's name or index, so an explanation is added.
+    """
     reason = _one_line(error)
     if where.kind == "systemd":
         reason = f"systemd passed no socket {reason}; start the node through its socket unit, or use host:port"
@@ -120,7 +132,7 @@ def _bind(where: Address) -> list[socket.socket]:
     absent = None
     for family, (host, port, *scope) in _resolve(where):
         if port == 0 and bound:
-            # The system chose a port for the first address, which must also be free on the others.
+            # Use the port that the system chose for the first address, so that all addresses share one port.
             port = bound[0].getsockname()[1]
         try:
             bound.append(_bound_socket(family, (host, port, *scope)))
@@ -152,7 +164,7 @@ def _bound_socket(family: int, name: Any) -> socket.socket:
     try:
         allow_restart(made)
         if family == socket.AF_INET6:
-            # Otherwise it depends on the system whether :: includes the IPv4 port.
+            # Make the socket IPv6-only. By default, it depends on the system whether binding :: also takes the IPv4 port.
             made.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         made.bind(name)
         made.listen(BACKLOG_CONNECTIONS_COUNT)
@@ -172,10 +184,10 @@ def _adopt(reactor: Any, bound: socket.socket, factory: IProtocolFactory) -> ILi
 
 
 def _accept_few_at_a_time(port: Any, count: int) -> None:
-    """Limit the connections that a port accepts in one reactor turn. Twisted accepts more when many arrive.
+    """Limit how many connections a port accepts in one event loop iteration. Twisted would raise that number under load.
 
-    The reactor reads from the accepted connections between two turns. So clients that send a request at once can be told apart
-    from those that never send one.
+    With small batches, the reactor reads from the accepted connections before it accepts more. So the server can tell clients
+    that send a request at once from clients that never send one.
     """
     accept = port.doRead
 
@@ -203,19 +215,21 @@ def _one_line(error: BaseException) -> str:
 
 # --- sending ----------------------------------------------------------------------------------------
 #
-# Twisted sends written data in the next reactor turn, when the socket is reported as writable. For a small response, that turn
-# costs more than the sending itself, and the other end waits meanwhile. `send` also saves the two system calls that register the
-# socket for writing and remove it again.
+# Twisted sends written data in the next event loop iteration, when the socket is reported as writable. For a small response, that
+# extra iteration costs more than the sending itself, and delays the other end. `send` writes to the socket directly instead,
+# which also saves the two system calls that register and unregister the socket for writing.
 
 
-#: `tcp.Server` first: for an exact match of the type, `isinstance` is faster.
+#: The types of TCP transports. `tcp.Server` is a subclass of `tcp.Connection`, but is listed first, because `isinstance` is
+#: faster for an exact type match.
 _CONNECTIONS = (tcp.Server, tcp.Connection)
 
 
 def send(transport: Any, data: bytes) -> None:
-    """Write data to a transport and send it at once, if no earlier data is pending. The transport sends the rest later.
+    """Send data to the socket immediately, unless the transport still has buffered data.
 
-    If this is not a plain TCP connection, for example with TLS, the transport sends all of it later.
+    Whatever cannot be sent now is passed to `transport.write`, and is sent later. For a transport that is not plain TCP, for
+    example with TLS, that is all of the data.
     """
     if (
         isinstance(transport, _CONNECTIONS)
@@ -232,9 +246,10 @@ def send(transport: Any, data: bytes) -> None:
 
 
 def close_now(transport: Any, clock: IReactorTime) -> None:
-    """Close a connection before the reactor polls again, whatever the other end does.
+    """Close a connection before the reactor polls again, without waiting for the other end.
 
-    `abortConnection` resets it, so the other end may lose what was sent. That is avoided for plain TCP without pending data.
+    A plain TCP connection without buffered data is closed normally. Any other connection is aborted, which resets it, so the
+    other end may lose data that was already sent.
     """
     if (
         isinstance(transport, _CONNECTIONS)
@@ -255,29 +270,31 @@ def _socket_of(transport: Any) -> Any:
 
 
 def limit_unsent(transport: Any) -> None:
-    """Let a transport resume its producer in small steps as the other end reads, so that timeouts can count from the last one.
+    """Limit the unsent data that the kernel buffers, so that the transport resumes its producer often as the other end reads.
 
-    By default, Linux takes up to 4 MiB, and asks for more only when a third of that was read. A slow client would look like one
-    that does not read. Data in transit is not limited. Does nothing if this is not a TCP connection.
+    Timeouts for slow readers count from the last time that the producer was resumed. By default, Linux buffers up to 4 MiB, and
+    only asks for more when a third of that has been read. A slow client would then look like a client that does not read at all.
+
+    Data in transit is not limited. Does nothing if this is not a TCP connection.
     """
     handle = _socket_of(transport)
     if handle is not None and TCP_NOTSENT_LOWAT is not None:
-        with suppress(OSError):  # Some sandboxes lack the option.
+        with suppress(OSError):  # Some sandboxes do not support this socket option.
             handle.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, UNSENT_BYTES)
 
 
 def lose_after(transport: Any, seconds: float) -> None:
-    """Close the connection when the other end has not responded to data or TCP keep-alives within this time.
+    """Make the kernel drop the connection if the other end acknowledges neither data nor TCP keep-alives for `seconds`.
 
-    Needed for connections that only send, because the other end may disappear without closing them. Systems other than Linux
-    close it after their own timeouts. Does nothing if this is not a TCP connection.
+    Connections that only send need this, because the other end may disappear without closing them. Systems other than Linux use
+    their own timeouts instead. Does nothing if this is not a TCP connection.
     """
     handle = _socket_of(transport)
     if handle is None:
         return
     interval_seconds = max(1, int(seconds / 4))
     values = {"TCP_USER_TIMEOUT": int(1000 * seconds), "TCP_KEEPIDLE": interval_seconds, "TCP_KEEPINTVL": interval_seconds}
-    with suppress(OSError):  # As in `enable_options`.
+    with suppress(OSError):  # macOS refuses to set options on a connection that was reset.
         handle.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for name, value in values.items():
             if hasattr(socket, name):
@@ -285,8 +302,9 @@ def lose_after(transport: Any, seconds: float) -> None:
 
 
 def enable_options(transport: Any, *setters: str) -> None:
-    """Call these methods of a TCP transport, such as `setTcpNoDelay`. UNIX sockets do not have them."""
-    with suppress(OSError):  # macOS refuses options for a connection that was reset. The reactor will notice that.
+    """Call each named setter of a transport, such as `setTcpNoDelay`, with True. UNIX sockets lack them, and are skipped."""
+    # macOS refuses to set options on a connection that was reset. The reactor will detect the reset by itself.
+    with suppress(OSError):
         for name in setters:
             if hasattr(transport, name):
                 getattr(transport, name)(True)

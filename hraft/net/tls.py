@@ -38,6 +38,7 @@ from hraft.operating_system.network import socket_error_text
 
 #: How often a node checks whether the certificate files have changed, and whether a certificate expires soon.
 CERTIFICATE_LOOK_SECONDS = 2.0
+#: Warnings begin this long before a certificate expires.
 CERTIFICATE_WARNING_SECONDS = 14 * 24 * 3600.0
 CERTIFICATE_WARNING_INTERVAL_SECONDS = 24 * 3600.0
 
@@ -45,15 +46,15 @@ CERTIFICATE_WARNING_INTERVAL_SECONDS = 24 * 3600.0
 # --- contexts ---------------------------------------------------------------------------------------
 #
 # All contexts require TLS 1.2 or later and forward secrecy, and do not resume sessions. All connections with the same credentials
-# share a context. The state of a single connection is its `app_data`, a `Handshake`.
+# share one context. Per-connection state is kept in a `Handshake` object, which is the connection's `app_data`.
 
 
 class Handshake(Protocol):
-    """What the callbacks of OpenSSL read from a connection, and report to it."""
+    """The per-connection state that the OpenSSL callbacks in this module read and update."""
 
     #: The host that a client connects to; None on the server.
     host: str | None
-    #: Why the other end was rejected, or empty.
+    #: Why the other end was rejected; empty if it was not.
     objection: str
     is_host_verified: bool
 
@@ -63,16 +64,16 @@ class Handshake(Protocol):
 
 #: X509_V_ERR_INVALID_PURPOSE.
 _WRONG_PURPOSE = 26
-#: Ephemeral keys and authenticated encryption only. TLS 1.3 has no others.
+#: Only ciphers with ephemeral keys and authenticated encryption. This list is for TLS 1.2; all TLS 1.3 ciphers qualify.
 _CIPHERS = b"ECDHE+AESGCM:ECDHE+CHACHA20"
 _OPTIONS = SSL.OP_NO_COMPRESSION | SSL.OP_CIPHER_SERVER_PREFERENCE | SSL.OP_NO_TICKET | SSL.OP_NO_RENEGOTIATION
 
 
 def server_context(credentials: CertificateAndKey, protocols: Sequence[bytes] = (), is_for_nodes: bool = False) -> SSL.Context:
-    """Create the context of a server.
+    """Create the OpenSSL context for a server. `protocols` are the ALPN protocols, in order of preference.
 
-    If the credentials contain authorities, clients need a certificate that one of them has signed. With `is_for_nodes`, it must
-    also be the certificate of a node.
+    If the credentials contain CA certificates, each client must present a certificate signed by one of those CAs. With
+    `is_for_nodes`, the client's certificate must also be a node certificate.
     """
     context = _context(credentials)
     if credentials.authorities:
@@ -87,9 +88,9 @@ def server_context(credentials: CertificateAndKey, protocols: Sequence[bytes] = 
 
 
 def client_context(credentials: CertificateAndKey, is_for_nodes: bool = False) -> SSL.Context:
-    """Create the context of a client. It trusts the authorities in the credentials, or those of the system if there are none.
+    """Create the OpenSSL context for a client. It trusts the CAs in the credentials, or the system's CAs if there are none.
 
-    With `is_for_nodes`, the server must have the certificate of a node.
+    With `is_for_nodes`, the server must present a node certificate.
     """
     context = _context(credentials)
     _verify(context, credentials.authorities, _is_nodes if is_for_nodes else _is_acceptable)
@@ -104,7 +105,7 @@ def _context(credentials: CertificateAndKey) -> SSL.Context:
     context.set_options(_OPTIONS)
     context.set_mode(SSL.MODE_RELEASE_BUFFERS)
     context.set_cipher_list(_CIPHERS)
-    # Without resumption, the certificate is verified again for each connection.
+    # Disable session resumption, so that the certificate is verified for every connection.
     context.set_session_cache_mode(SSL.SESS_CACHE_OFF)
     if credentials.chain:
         certificate, *between = credentials.chain
@@ -143,7 +144,7 @@ def _is_acceptable(connection: SSL.Connection, certificate: crypto.X509, error: 
             found = certificate.to_cryptography()
             if not is_common_name(found, handshake.host):
                 handshake.objection = objection_to_host(found, handshake.host)
-        except Exception:  # an odd certificate, which is not worth more words
+        except Exception:  # A malformed certificate is rare, so a generic message is enough.
             handshake.objection = "the certificate cannot be read"
         handshake.is_host_verified = not handshake.objection
         return handshake.is_host_verified
@@ -151,14 +152,14 @@ def _is_acceptable(connection: SSL.Connection, certificate: crypto.X509, error: 
 
 
 def _is_nodes(connection: SSL.Connection, certificate: crypto.X509, error: int, depth: int, is_good: int) -> bool:
-    """Verify one certificate of the chain, and accept only nodes."""
+    """Verify one certificate of the chain like `_is_acceptable`, and require the leaf to be a node certificate."""
     if not _is_acceptable(connection, certificate, error, depth, is_good):
         return False
     if depth == 0:
         handshake: Handshake = connection.get_app_data()
         try:
             handshake.objection = objection_to_node(certificate.to_cryptography())
-        except Exception:  # an odd certificate, which is not worth more words
+        except Exception:  # A malformed certificate is rare, so a generic message is enough.
             handshake.objection = "the certificate cannot be read"
         return not handshake.objection
     return True
@@ -174,7 +175,7 @@ def _progress(connection: SSL.Connection, where: int, _: int) -> None:
 
 
 class _Trial:
-    """The `Handshake` of one end of a connection in memory."""
+    """The `Handshake` state for one end of the in-memory test connection in `objection_in_handshake`."""
 
     host: str | None = None
     objection = ""
@@ -186,9 +187,12 @@ class _Trial:
 
 
 def objection_in_handshake(credentials: CertificateAndKey, usage: x509.ObjectIdentifier, at: datetime) -> str:
-    """Return why the authorities in the credentials reject their certificate as a SERVER or a CLIENT; empty if they accept it.
+    """Return why the CAs in `credentials` would reject the certificate in `credentials`, or "" if they accept it.
 
-    This is a handshake in memory, because OpenSSL checks the purpose and the strength of a chain only in a connection.
+    `usage` is SERVER or CLIENT, and `at` is the time at which the certificate must be valid.
+
+    The check performs a TLS handshake in memory, because OpenSSL only checks the purpose and the strength of a chain during a
+    handshake.
     """
     trial = _Trial()
     try:
@@ -252,7 +256,7 @@ _Stamp = tuple[tuple[int, ...], ...]
 
 
 def renewal_advice(certificate: str) -> str:
-    """Return what to do before a certificate expires. `certificate` is its description in an `Expiry`."""
+    """Return advice on replacing a certificate that is about to expire. `certificate` is the `Expiry.certificate` text."""
     if certificate.startswith(AUTHORITY_WORDS):
         return "replace this authority on all nodes and clients; no restart is needed: docs/security.md#the-ca"
     return "renew it and replace the files of --cert and --key; no restart is needed: docs/security.md#renewal"
@@ -279,17 +283,19 @@ class LiveCertificates:
         self.name = name
         self.files = files
         self.credentials = CertificateAndKey()
-        #: Why the present files are not used; empty if they are.
+        #: Why the files on disk could not be loaded; empty if they are in use.
         self.error = ""
         self._clock = clock
         self._usages = usages
         self._one_authority = one_authority
         self._protocols = protocols
         self._wall_clock = wall_clock
-        #: The files that are in use; empty if there have been invalid ones since.
+        #: The stamp (times, size and inode) of the loaded files. It is empty after a failed load, which forces another attempt.
         self._stamp: _Stamp = ()
-        #: Invalid files, and when that is reported: a certificate and its key are seldom replaced at the same moment.
+        #: The stamp of the files that last failed to load.
         self._invalid_stamp: _Stamp | None = None
+        #: When to log that failure. The report is delayed, because a certificate and its key are seldom replaced at the same
+        #: moment, and do not match in between.
         self._report_at_seconds = 0.0
         self._next_look_seconds = 0.0
         self._server: SSL.Context | None = None
@@ -314,17 +320,18 @@ class LiveCertificates:
 
     @property
     def expires_at(self) -> datetime | None:
-        """The time of `expiry`."""
+        """When the first of the certificates that a connection needs expires; None if this end has no certificate."""
         return self.credentials.expires_at
 
     @property
     def expiry(self) -> Expiry | None:
-        """The first to expire of the certificates that a connection needs; None without an own certificate."""
+        """The earliest expiry among the certificates that a connection needs; None if this end has no certificate."""
         return self.credentials.expiry
 
     def server_context(self) -> SSL.Context:
         """Return the context for a new connection from a client."""
-        if self._clock.seconds() >= self._next_look_seconds:  # Anyone can connect, and at any rate.
+        # Rate-limit the check of the files, because anyone can open connections at any rate.
+        if self._clock.seconds() >= self._next_look_seconds:
             self._look()
         if self._server is None:
             self._server = server_context(self.credentials, self._protocols, self._one_authority)
@@ -351,7 +358,8 @@ class LiveCertificates:
         try:
             found = self._load()
         except CertificateUnusable as error:
-            self._stamp = ()  # The same files are read again, because a certificate may become valid.
+            # Retry even if the files do not change, because a certificate that is not valid yet may become valid.
+            self._stamp = ()
             if stamp != self._invalid_stamp:
                 self._invalid_stamp, self._report_at_seconds = stamp, now + CERTIFICATE_LOOK_SECONDS
             elif now >= self._report_at_seconds:
@@ -364,7 +372,8 @@ class LiveCertificates:
     def _load(self) -> CertificateAndKey:
         found = load(self.files, self._usages, self._wall_clock(), self._one_authority)
         try:
-            # OpenSSL has its own rules, for example about short keys. Without this check, every connection would fail.
+            # Build a context as a test, because OpenSSL has its own rules, for example against short keys. Without this check,
+            # such files would be accepted, and every connection would then fail.
             server_context(found, self._protocols)
         except SSL.Error as error:
             where = f"{self.files.labels[0]} {self.files.certificate}"

@@ -3,10 +3,13 @@
     Secured(factory, ...)            wraps the factory of a server
     SecuredEndpoint(endpoint, ...)   wraps a client endpoint: connects after the handshake, or fails with HandshakeFailed
 
-`SecuredConnection` adds two limits to Twisted's own TLS connection. Clients must complete the handshake in time, or they could
-keep connections open forever. Handshakes use a limited part of each reactor turn: when 200 clients connected at once, a request
-on another connection took up to 0.1 s, instead of 0.7 s with Twisted's class alone, which delays heartbeats between nodes. This
-costs about 6 % more CPU time for each request on an open connection.
+`SecuredConnection` adds two limits to Twisted's own TLS connection:
+
+- Clients must complete the handshake in time. Otherwise, they could keep connections open forever.
+- Handshakes may use only a part of each event loop iteration, so that they do not delay heartbeats between nodes. When 200
+  clients connect at once, a request on another connection takes up to 0.1 s, compared with 0.7 s with Twisted's class alone.
+
+The price is about 6 % more CPU time for each request on an open connection.
 """
 
 from __future__ import annotations
@@ -35,13 +38,14 @@ from hraft.net.certificates import is_ip
 from hraft.net.tls import explain_error
 from hraft.turn_share import TLS_TURN_SECONDS, TurnShare
 
-#: From connecting to the end of the handshake, which takes two round trips and some milliseconds of CPU time.
+#: The time allowed from connecting to the end of the handshake, which needs two round trips and a few milliseconds of CPU time.
 TLS_HANDSHAKE_TIMEOUT_SECONDS = 10.0
-#: How long the end that connected waits for the close alert of the other end.
+#: How long a closing client connection waits for the server's TLS close alert before it is aborted.
 TLS_CLOSE_TIMEOUT_SECONDS = 3.0
-#: A handshake that could not begin within this time is dropped. In a longer queue, all would run into their timeouts.
+#: A handshake that has been queued for this long without starting is dropped. If the queue could grow longer, every handshake in
+#: it would time out.
 TLS_QUEUE_SECONDS = TLS_HANDSHAKE_TIMEOUT_SECONDS * 0.7
-#: By this factor, the share of new handshakes is smaller while requests are waiting.
+#: While requests are waiting, the time budget for new handshakes is divided by this factor.
 _BUSY_FACTOR = 3
 
 #: The first byte of every TLS connection: the type of a handshake record.
@@ -62,7 +66,8 @@ class SecuredConnection(BufferingTLSTransport):
         #: Whether the certificate matches `host`.
         self.is_host_verified = False
         self._has_shaken = False
-        #: The end of the handshake was processed. This must not happen in OpenSSL's callback, which sets `_has_shaken`.
+        #: Whether `_settle` has processed the end of the handshake. That work must not run inside OpenSSL's callback, so the
+        #: callback only sets `_has_shaken`.
         self._is_settled = False
         self._is_first = True
         self._is_foreign = False
@@ -88,7 +93,7 @@ class SecuredConnection(BufferingTLSTransport):
         self._settle()
 
     def hands_shaken(self) -> None:
-        """Record that the handshake is complete. Called from OpenSSL's callback, with TLS 1.3 more than once."""
+        """Record that the handshake is complete. OpenSSL's callback calls this, and with TLS 1.3 it does so more than once."""
         self._has_shaken = True
 
     def dataReceived(self, data: bytes) -> None:
@@ -115,7 +120,8 @@ class SecuredConnection(BufferingTLSTransport):
         if self._is_settled or not self._has_shaken:
             return
         if self.host is not None and not self.is_host_verified:
-            # It was rejected already, unless OpenSSL accepted a certificate without calling the verification callback.
+            # A safety net: the verification callback normally rejects a wrong certificate during the handshake. This check covers
+            # the case that OpenSSL accepts a certificate without calling that callback.
             self.objection = self.objection or "the certificate was not verified"
             self.abortConnection()
             return
@@ -152,7 +158,7 @@ class SecuredConnection(BufferingTLSTransport):
     # --- reading ---------------------------------------------------------------------------------
 
     def pauseProducing(self) -> None:
-        """Stop reading, but not before the end of the handshake, without which no data can be written either."""
+        """Stop reading. The pause is postponed until the handshake is complete, because no data can be written before then."""
         self._is_paused = True
         if self._is_settled:
             self.transport.pauseProducing()
@@ -166,7 +172,8 @@ class SecuredConnection(BufferingTLSTransport):
     def loseConnection(self) -> None:
         super().loseConnection()
         if self.host is not None and self.connected and self._timer is None:
-            # Only for clients: the server has its own timeouts, which depend on the data that it still has to send.
+            # Only a client connection gets a close timeout here. A server has its own timeouts, which depend on how much data it
+            # still has to send.
             self._timer = self.factory.clock.callLater(TLS_CLOSE_TIMEOUT_SECONDS, self._close_timed_out)
 
     def _close_timed_out(self) -> None:
@@ -181,7 +188,7 @@ class SecuredConnection(BufferingTLSTransport):
     def _tlsShutdownFinished(self, reason: Failure | None) -> None:
         super()._tlsShutdownFinished(reason)  # type: ignore[no-untyped-call]
         if reason is not None:
-            reason.cleanFailure()  # Its traceback has references to this connection and to itself.
+            reason.cleanFailure()  # Break reference cycles: the traceback refers to this connection and to the failure itself.
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._stop_timer()
@@ -189,7 +196,8 @@ class SecuredConnection(BufferingTLSTransport):
         if not self._is_settled and not self.objection and self._reason is not None:
             self.objection = explain_error(self._reason.value)
         super().connectionLost(reason)
-        # Twisted keeps the unsent data, and a reference to the wrapped protocol, which refers to this object.
+        # Drop what Twisted keeps after the connection is lost: the unsent data, and the producer. The producer is the wrapped
+        # protocol, which refers back to this object and so forms a reference cycle.
         self._producer = None
         self._appSendBuffer = []
         shaken, self._shaken = self._shaken, None
@@ -204,9 +212,10 @@ def _ignore(enabled: bool) -> None:
 
 @implementer(IProtocolFactory)
 class _Inside:
-    """Wraps a factory to hide that it negotiates protocols.
+    """Wraps a factory so that Twisted does not see that it supports protocol negotiation (ALPN).
 
-    For such a factory, Twisted 25.5 changes the context for every connection, which newer versions of pyOpenSSL reject.
+    For a factory with that support, Twisted 25.5 modifies the OpenSSL context for every connection, which newer versions of
+    pyOpenSSL reject.
     """
 
     def __init__(self, factory: Any) -> None:
@@ -221,7 +230,7 @@ class _Inside:
 
 @implementer(IOpenSSLClientConnectionCreator, IOpenSSLServerConnectionCreator)
 class _Creator:
-    """Creates OpenSSL connections. Gets the context for each one, so that new connections use new certificates."""
+    """Creates OpenSSL connections. It fetches the context for each connection, so that reloaded certificates take effect."""
 
     def __init__(self, context: Callable[[], SSL.Context], host: str | None) -> None:
         self._context = context
@@ -241,10 +250,12 @@ class _Creator:
 
 
 class Secured(TLSMemoryBIOFactory):
-    """Adds TLS to the connections of another factory. `context` returns the OpenSSL context.
+    """Adds TLS to the connections of another factory.
 
-    `host` is the server that a client connects to; None on the server. `answer_to_plain` is the response to plain HTTP.
-    `is_busy` returns whether the clients that are connected already have to wait.
+    - `context` returns the OpenSSL context.
+    - `host` is the name of the server when the factory is used for a client, and None when it is used for a server.
+    - `answer_to_plain` is sent to a client that uses plain HTTP instead of TLS.
+    - `is_busy` returns whether requests of connected clients are waiting. New handshakes then get less time.
     """
 
     noisy = False
@@ -264,13 +275,18 @@ class Secured(TLSMemoryBIOFactory):
         self.host = host
         self.answer_to_plain = answer_to_plain
         self._is_busy = is_busy
-        #: A handshake that has begun does not wait behind new ones. If its client gave up, the work for it would be wasted.
+        #: New handshakes and handshakes in progress have separate time budgets, so that a handshake in progress never waits
+        #: behind new ones. If its client timed out while waiting, the work already done would be wasted.
         self._new, self._begun = TurnShare(clock, TLS_TURN_SECONDS / 2), TurnShare(clock, TLS_TURN_SECONDS / 2)
-        #: The data of handshakes that wait for a later turn.
+        #: The received data of the handshakes that are postponed to a later event loop iteration.
         self._waiting: dict[SecuredConnection, bytes] = {}
 
     def shake_hands(self, connection: SecuredConnection, data: bytes, is_first: bool) -> None:
-        """Continue a handshake, now or in a later reactor turn: each takes about 1 ms, and all clients may connect at once."""
+        """Process handshake data now, or in a later event loop iteration if the time budget is used up.
+
+        The budget is needed because each handshake takes about 1 ms, and all clients may connect at once. `is_first` means that
+        `data` is the first data of the connection.
+        """
         share, now = self._new if is_first else self._begun, self.clock.seconds()
         if connection in self._waiting:
             self._waiting[connection] += data
@@ -316,14 +332,17 @@ class SecuredEndpoint:
         self._clock = clock
 
     def connect(self, protocolFactory: IProtocolFactory) -> Deferred[Any]:
-        """Fire with the protocol after the handshake. Fails with HandshakeFailed or the errors of the other endpoint."""
+        """Connect, and return a Deferred that fires with the protocol after the TLS handshake.
+
+        The Deferred fails with HandshakeFailed, or with the error of the wrapped endpoint.
+        """
 
         async def connected() -> Any:
             connection: Any = await self._endpoint.connect(Secured(protocolFactory, self._context, self._clock, self._host))
             inner = connection.wrappedProtocol
             try:
                 await connection.shaken()
-            except CancelledError as error:  # The caller learns that nothing was sent.
+            except CancelledError as error:  # Raise HandshakeFailed instead, which tells the caller that no request was sent.
                 raise HandshakeFailed("the TLS handshake was cancelled") from error
             return inner
 

@@ -25,7 +25,7 @@ CERTIFICATE_ERRORS = {
     68: "the certificate is signed with a digest that is not secure, such as SHA-1",
     79: "the certificate was issued by a certificate that is not an authority, which needs CA:TRUE and the key usage keyCertSign",
 }
-#: Part of OpenSSL's message -> explanation. An alert is an error that the other end reported.
+#: Pairs of a substring of OpenSSL's error message and its explanation. An "alert" is an error that the other end reported.
 _MEANINGS = (
     ("wrong version number", "the other side does not use TLS"),
     ("http request", "the other side does not use TLS"),
@@ -45,7 +45,7 @@ _MEANINGS = (
     ("alert unsupported certificate", "the other side reports that our certificate is not valid for this purpose"),
     ("alert handshake failure", "the other side rejected the TLS handshake"),
 )
-#: Messages which prove that the other end rejected the handshake, and so has not read any data.
+#: Substrings of OpenSSL errors that prove that the other end rejected the handshake, and so has not read any application data.
 _REFUSALS = (
     *("alert certificate required", "alert certificate expired", "alert unknown ca", "alert bad certificate"),
     *("alert unsupported certificate", "alert handshake failure", "alert protocol version"),
@@ -53,10 +53,13 @@ _REFUSALS = (
 
 
 def explain(message: str) -> str | None:
-    """Return an explanation of OpenSSL's message in lowercase, or None if it is unknown."""
+    """Return an explanation of an OpenSSL error message, or None if it is unknown. `message` must be in lower case."""
     return next((meaning for part, meaning in _MEANINGS if part in message), None)
 
 
 def is_rejected_handshake(message: str) -> bool:
-    """Return whether the message in lowercase proves that the other end rejected the handshake, and has not read any data."""
+    """Return whether an OpenSSL error proves that the other end rejected the handshake, and so has not read any data.
+
+    `message` must be in lower case.
+    """
     return any(part in message for part in _REFUSALS)
