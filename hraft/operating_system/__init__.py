@@ -1,11 +1,12 @@
-"""What differs between Linux, macOS and Windows. No other module tests the name of the system.
+"""Code that differs between Linux, macOS and Windows. No other package checks which operating system it runs on.
 
-    files       locks, syncs, owners, and files that are removed while they are open
-    network     options and errors of sockets
-    processes   children, their parents, the keyboard, and the limits of a process
-    shell       commands that a user pastes
+    files       file locks, syncs, file ownership, and the removal of open files
+    network     socket options and socket errors
+    processes   child and parent processes, terminal input, and resource limits
+    shell       command lines that are printed for the user to paste into a shell
 
-On Windows, these use pywin32. It is imported where it is needed, so that clients start without it.
+On Windows, these modules use pywin32. It is imported only inside the functions that need it, so that clients can start
+without it.
 """
 
 from __future__ import annotations
@@ -18,15 +19,18 @@ import time
 IS_LINUX = sys.platform == "linux"
 IS_POSIX = sys.platform != "win32"
 
-#: The monotonic clock that goes on while the machine sleeps. On Windows, `time.monotonic` does.
+#: The id of the monotonic clock that keeps running while the machine is suspended, or None if the system has no such id. Windows
+#: needs none, because `time.monotonic` keeps running there.
 CLOCK_WITH_SLEEP: int | None = getattr(time, "CLOCK_MONOTONIC" if sys.platform == "darwin" else "CLOCK_BOOTTIME", None)
 
 
 def handle_early_signals() -> None:
-    """Until a starting node sets its own handlers, let it survive SIGHUP, and end on SIGTERM even if it is process 1.
+    """Install signal handlers for the time until a starting node installs its own.
 
-    SIGHUP asks for a reload, and the node is about to read its files anyway. In a container, Linux drops the signals for which
-    process 1 has no handler. The exit status is the one that a shell reports for the signal.
+    SIGHUP is ignored instead of killing the process. It requests a reload, and the node is about to read its files anyway.
+
+    SIGTERM ends the process even if it has PID 1, as in a container. That needs a handler, because Linux drops the signals for
+    which PID 1 has no handler. The exit status is 128 plus the signal number, as a shell would report it.
     """
     if IS_POSIX and signal.getsignal(signal.SIGHUP) is signal.SIG_DFL:
         signal.signal(signal.SIGHUP, lambda number, frame: None)

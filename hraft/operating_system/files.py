@@ -1,4 +1,4 @@
-"""Files with the rules of POSIX, as far as each system can have them. All functions raise OSError."""
+"""File operations with POSIX semantics, as far as each operating system supports them. Failures raise OSError."""
 
 from __future__ import annotations
 
@@ -11,17 +11,18 @@ from typing import NamedTuple
 
 from hraft.operating_system import IS_POSIX
 
-#: Windows cannot sync the names in a directory.
+#: Whether a created, renamed or removed file can be made to survive a power failure. That requires syncing its directory, which
+#: Windows cannot do.
 SURVIVES_POWER_CUT = IS_POSIX
-#: On Windows, access lists say who may use a file, and hraft neither sets nor checks them.
+#: Whether files have POSIX permission bits. Windows uses access control lists instead, which hraft neither sets nor checks.
 HAS_MODES = IS_POSIX
-#: Flags of `os.open` that only some systems have.
+#: Flags for `os.open` that only some systems have. Each is 0 on a system that lacks it.
 O_BINARY, O_NOFOLLOW, O_NONBLOCK = (getattr(os, name, 0) for name in ("O_BINARY", "O_NOFOLLOW", "O_NONBLOCK"))
 
 if sys.platform == "win32":
     from hraft.operating_system import windows_files
 
-    #: Has `open`, `pread`, `pwrite`, `listdir`, `replace` and `remove`.
+    #: The module that provides `open`, `pread`, `pwrite`, `listdir`, `replace` and `remove` with POSIX semantics.
     posix_calls = windows_files
     lock_for_descriptor = lock_for_process = windows_files.lock
 else:
@@ -39,29 +40,36 @@ else:
 
 
 def permissions_of(found: os.stat_result) -> int:
-    """Return the permission bits of a file. Windows reports 666 for all, whatever their access lists say; there it is 600."""
+    """Return the permission bits of a file.
+
+    On Windows, always return 0o600. Windows reports 0o666 for all files, regardless of their access control lists.
+    """
     return stat.S_IMODE(found.st_mode) if HAS_MODES else 0o600
 
 
 def fsync(descriptor: int) -> None:
-    """Make a file or directory durable. On macOS, `os.fsync` leaves the data in the cache of the drive."""
+    """Make a file or directory durable.
+
+    On macOS, this uses F_FULLFSYNC, because `os.fsync` leaves the data in the drive's cache there.
+    """
     if IS_POSIX and (command := getattr(fcntl, "F_FULLFSYNC", None)) is not None:
         try:
             fcntl.fcntl(descriptor, command)
             return
         except OSError as error:
-            # Some file systems lack it. After any other error, a second sync could report success for lost data.
+            # Fall back to `os.fsync` only if the file system does not support F_FULLFSYNC. After any other error, a second sync
+            # could report success although the data was lost.
             if error.errno not in (errno.ENOTSUP, errno.EINVAL, errno.ENOTTY):
                 raise
     os.fsync(descriptor)
 
 
-#: Only Linux has it.
+#: Only Linux has `os.fdatasync`. Other systems use `fsync` instead.
 fdatasync = getattr(os, "fdatasync", fsync)
 
 
 def fsync_directory(path: str) -> None:
-    """Make the names in a directory durable, if the system can."""
+    """Sync a directory, so that the creation, renaming and removal of its files are durable. Does nothing on Windows."""
     if SURVIVES_POWER_CUT:
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
         try:
@@ -71,25 +79,25 @@ def fsync_directory(path: str) -> None:
 
 
 def user_id() -> int:
-    """Return the user of this process. On Windows it is 0, as is the owner of each file."""
+    """Return the effective user id of this process. On Windows, return 0, which is also the owner id of every file there."""
     return os.geteuid() if IS_POSIX else 0
 
 
 def copy_owner(found: os.stat_result, descriptor: int) -> None:
-    """Give an open file the owner and the group of another one."""
+    """Set the owner and group of an open file to those in the stat result `found`. Does nothing on Windows."""
     if IS_POSIX:
         os.fchown(descriptor, found.st_uid, found.st_gid)
 
 
 class DiskSpace(NamedTuple):
     total_bytes: int
-    #: What is available to this user.
+    #: The free space that is available to this user.
     free_bytes: int
     has_free_inodes: bool
 
 
 def disk_space(path: str) -> DiskSpace:
-    """Return the space of the file system with this path."""
+    """Return the total and free space of the file system that contains `path`."""
     if not IS_POSIX:
         usage = shutil.disk_usage(path)
         return DiskSpace(usage.total, usage.free, True)

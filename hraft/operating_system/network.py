@@ -1,4 +1,4 @@
-"""Options and errors of sockets."""
+"""Socket options and socket errors that differ between operating systems."""
 
 from __future__ import annotations
 
@@ -10,10 +10,12 @@ from typing import Any
 
 from hraft.operating_system import IS_LINUX, IS_POSIX
 
-#: A Python that was built with old headers, such as that of conda-forge, lacks the name although Linux has the option.
+#: The number of this socket option, or None if the system lacks it. On Linux, the fallback is 25, because a Python that was built
+#: with old headers, such as conda-forge's, lacks the constant although the kernel has the option.
 TCP_NOTSENT_LOWAT = getattr(socket, "TCP_NOTSENT_LOWAT", 25 if IS_LINUX else None)
 
-#: The words of Linux for the errors of Winsock, and for those that asyncio gets in their place.
+#: Maps Linux error messages to the equivalent Windows error codes. The first code is the Winsock error. The second code, if any,
+#: is the one that asyncio gets for the same failure.
 _WINDOWS_ERRORS = {
     "Address already in use": (10048,),
     "Cannot assign requested address": (10049,),
@@ -28,7 +30,10 @@ _FIRST_OF_WINSOCK = 10000
 
 
 def socket_error_text(error: OSError | int) -> str:
-    """Return the words for an error of a socket, or for its number. On Windows, `os.strerror` does not know these."""
+    """Return the message for a socket error, given as an exception or an error number.
+
+    Windows needs special handling, because `os.strerror` has no messages for socket errors there.
+    """
     number = error if isinstance(error, int) else error.errno or 0
     if sys.platform == "win32":
         import ctypes
@@ -40,9 +45,10 @@ def socket_error_text(error: OSError | int) -> str:
 
 
 def allow_restart(listener: socket.socket) -> None:
-    """Let a socket take a port that still has connections of an earlier process.
+    """Set SO_REUSEADDR, so that `listener` can bind to a port that still has connections of an earlier process.
 
-    Windows always allows that. There, this option would take the port of a running process.
+    Do nothing on Windows, which always allows such a bind. There, SO_REUSEADDR would let the socket take over a port on which
+    another process is listening.
     """
     if IS_POSIX:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -61,6 +67,9 @@ class _WindowsListener(socket.socket):
 
 
 def skip_reset_connections(port: Any) -> None:
-    """On Windows, `accept` fails for a connection that was reset while it waited. A port of Twisted would log a traceback."""
+    """Make a listening Twisted port skip connections that were reset before they were accepted.
+
+    This is needed only on Windows, where `accept` fails for such a connection, and Twisted would log a traceback.
+    """
     if not IS_POSIX and hasattr(port, "socket"):
         port.socket.__class__ = _WindowsListener

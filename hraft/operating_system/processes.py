@@ -1,4 +1,4 @@
-"""Children that end with their parent, the keyboard, and the limits of a process."""
+"""Portable functions for child processes that exit with their parent, for terminal input, and for resource limits."""
 
 from __future__ import annotations
 
@@ -11,9 +11,11 @@ from threading import Event
 from typing import Any
 
 if sys.platform == "win32":
-    #: Windows has no signal for one other process. So a child waits for an event, whose name is in this variable.
+    #: The environment variable that passes the name of a Windows event object to a child process. The parent sets the event to
+    #: stop the child, because Windows cannot send a signal to a single other process.
     _STOP_EVENT = "_HRAFT_STOP_EVENT"
-    #: select() takes 512 sockets. The files that a node reserves for its data do not count there.
+    #: The limit of open files and sockets on Windows. select() handles at most 512 sockets. The other 64 are the file descriptors
+    #: that a node reserves for its data files, which do not count towards the limit of select().
     _FILES_COUNT = 512 + 64
 
     class _Child(subprocess.Popen[bytes]):
@@ -31,7 +33,8 @@ if sys.platform == "win32":
         event, python = win32event.CreateEvent(None, False, False, name), getattr(sys, "_base_executable", sys.executable)
         environment = {**environment, _STOP_EVENT: name}
         if python != sys.executable:
-            # The python.exe of a virtual environment only starts another process. multiprocessing avoids it in the same way.
+            # In a virtual environment, python.exe is only a launcher that starts the real interpreter as another process. Start
+            # the real interpreter directly, and pass it the virtual environment in this variable, as multiprocessing does.
             environment["__PYVENV_LAUNCHER__"] = sys.executable
         child = _Child([python, *arguments], env=environment, creationflags=subprocess.CREATE_NEW_PROCESS_GROUP, **streams)
         child.stop_event = event
@@ -41,7 +44,7 @@ if sys.platform == "win32":
         import win32api
         import win32event
 
-        with suppress(win32api.error):  # It has ended already.
+        with suppress(win32api.error):  # `OpenProcess` fails if the parent has already exited.
             parent = win32api.OpenProcess(win32event.SYNCHRONIZE, False, parent_id)
             stop = win32event.CreateEvent(None, False, False, os.environ.get(_STOP_EVENT))
             while win32event.WaitForMultipleObjects([parent, stop], False, win32event.INFINITE) != win32event.WAIT_OBJECT_0:
@@ -70,21 +73,23 @@ else:
     _LOOK_SECONDS = 0.2
 
     def start_python(arguments: list[str], environment: dict[str, str], **streams: Any) -> subprocess.Popen[bytes]:
-        """Start this Python as a child that does not get the Ctrl-C which is meant for its parent.
+        """Run the current Python interpreter as a child process that does not receive its parent's Ctrl-C.
 
-        `terminate` reaches it as SIGTERM, if one of its threads is in `wait_for_end_of_parent`.
+        Calling `terminate` on the result delivers SIGTERM to the child. On Windows, this works only if one of the child's threads
+        is in `wait_for_end_of_parent`.
         """
         return subprocess.Popen([sys.executable, *arguments], env=environment, start_new_session=True, **streams)
 
     def wait_for_end_of_parent(parent_id: int) -> None:
-        """Return when the process that has started this one has ended."""
-        # A pipe would stay open in the forked children of the parent. PR_SET_PDEATHSIG exists only on Linux, and already fires
-        # when the thread that started this process ends.
+        """Block until the parent process, whose PID is `parent_id`, has exited."""
+        # Poll, because the alternatives are unreliable. A pipe from the parent would be kept open by the parent's forked
+        # children. PR_SET_PDEATHSIG exists only on Linux, and fires as soon as the parent's thread that started this process
+        # ends.
         while os.getppid() == parent_id:
             Event().wait(_LOOK_SECONDS)
 
     def resume(process: subprocess.Popen[bytes]) -> None:
-        """Let a process go on if a signal has suspended it."""
+        """Resume a process if a signal has suspended it."""
         process.send_signal(signal.SIGCONT)
 
     def allow_reading_in_background() -> None:
@@ -101,13 +106,14 @@ else:
         _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
         count = wanted_count if hard == resource.RLIM_INFINITY else min(hard, wanted_count)
         while count > open_files_limit():
-            # macOS has a limit below the hard one, and a sandbox may forbid any change.
+            # If the request is refused, retry with half the count. On macOS, the real maximum is below the hard limit, and a
+            # sandbox may forbid any change.
             with suppress(OSError, ValueError):
                 resource.setrlimit(resource.RLIMIT_NOFILE, (count, hard))
             count //= 2
 
     def memory_limits_bytes() -> list[int]:
-        """Return the memory of the machine, and the limits of this process. A number below 1 is no limit."""
+        """Return the memory limits of this process and the size of the physical memory. A value below 1 means no limit."""
         found = [resource.getrlimit(kind)[0] for kind in (resource.RLIMIT_AS, resource.RLIMIT_DATA)]
         with suppress(ValueError, OSError):
             found.append(os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"))

@@ -1,4 +1,4 @@
-"""Commands that a user pastes: into a shell of POSIX, or on Windows into PowerShell from version 5 on."""
+"""Builds command lines that hraft prints for the user to paste: for a POSIX shell, or on Windows for PowerShell 5 and later."""
 
 from __future__ import annotations
 
@@ -11,23 +11,30 @@ from pathlib import Path
 
 from hraft.operating_system import IS_POSIX
 
-#: Where a virtual environment has its programs, and the end of their names.
+#: The directory in which a virtual environment keeps its executables, and their file name suffix.
 PROGRAMS_FOLDER, PROGRAM_SUFFIX = ("bin", "") if IS_POSIX else ("Scripts", ".exe")
-#: Whether `> file` can damage all characters outside of ASCII, as it does before PowerShell 7.4.
+#: Whether redirecting output with `> file` can corrupt non-ASCII characters. PowerShell does that before version 7.4.
 RECODES_OUTPUT = not IS_POSIX
-#: What a user presses to end the input.
+#: The keys that a user presses to signal the end of input in a terminal, for use in messages.
 END_OF_INPUT = "Enter and Ctrl-D" if IS_POSIX else "Enter, Ctrl-Z and Enter"
 
 
 def keep_all_characters() -> None:
-    """Print UTF-8 into pipes and files on Windows, too. Its code pages lack most characters of keys."""
+    """On Windows, switch stdout and stderr to UTF-8, unless PYTHONIOENCODING is set.
+
+    By default, output to pipes and files uses a Windows code page, which lacks most of the characters that stored keys can
+    contain.
+    """
     for stream in () if IS_POSIX or "PYTHONIOENCODING" in os.environ else (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(encoding="utf-8", errors=stream.errors)
 
 
 def quote(word: str) -> str:
-    """Return a word that the shell passes on unchanged, without characters that a terminal would hide or obey."""
+    """Quote `word` so that the shell passes it on unchanged as one argument.
+
+    Unprintable characters are escaped, so that a terminal neither hides them nor interprets them as control codes.
+    """
     if IS_POSIX:
         escaped = "".join(f"\\{byte:03o}" for byte in word.encode("utf-8", "surrogateescape"))
         return shlex.quote(word) if word.isprintable() else f"$'{escaped}'"
@@ -37,27 +44,28 @@ def quote(word: str) -> str:
 
 
 def _powershell_string(text: str) -> str:
-    return "'" + re.sub("['\u2018-\u201b]", r"\g<0>\g<0>", text) + "'"  # It takes typographic quotes for plain ones.
+    # Escape single quotes by doubling them. That includes typographic quotes, which PowerShell treats like plain ones.
+    return "'" + re.sub("['\u2018-\u201b]", r"\g<0>\g<0>", text) + "'"
 
 
 def program(path: str) -> str:
-    """Return the beginning of a command that runs this file."""
+    """Return the start of a command line that runs the executable at `path`. Arguments can be appended to it."""
     return quote(path) if IS_POSIX else f"& {_powershell_string(path)}"
 
 
 def assignment(name: str, value: str) -> str:
-    """Return the command that sets a variable of the environment."""
+    """Return the command that sets an environment variable."""
     return f"export {name}={quote(value)}" if IS_POSIX else f"$env:{name} = {_powershell_string(value)}"
 
 
 def sequence(*commands: str) -> str:
-    """Return one line with these commands. PowerShell goes on after an error."""
+    """Join commands into one line. A POSIX shell stops at the first command that fails, but PowerShell continues."""
     return (" && " if IS_POSIX else "; ").join(commands)
 
 
 def activation(programs: Path) -> str:
-    """Return the command after which the shell finds the programs of a virtual environment."""
+    """Return the command that activates a virtual environment, given the directory of its executables."""
     if IS_POSIX:
         return f". {quote(str(programs / 'activate'))}"
-    # By default, PowerShell refuses to run Activate.ps1.
+    # Set PATH directly, because PowerShell refuses to run Activate.ps1 by default.
     return f"$env:PATH = {_powershell_string(str(programs))} + [IO.Path]::PathSeparator + $env:PATH"

@@ -1,4 +1,8 @@
-"""Functions of `os` as storage needs them on Windows: threads share a file, which may be renamed or removed while it is open."""
+"""Windows replacements for the `os` functions that the storage code uses.
+
+They provide the POSIX behaviour that storage relies on: several threads can share an open file, and a file can be renamed or
+removed while it is open.
+"""
 
 from __future__ import annotations
 
@@ -13,16 +17,21 @@ from threading import Lock
 
 assert sys.platform == "win32"  # For the type checker.
 
-#: A removed file can keep its name until it is closed. So it first gets a name with this end.
+#: On Windows, a deleted file can keep its name until it is closed. So `remove` first renames the file to a random name with this
+#: suffix, which frees the original name.
 _REMOVED = ".hraft-removed"
-#: Other programs, such as virus scanners, open files in a way that prevents a renaming. The node waits as for a slow disk.
+#: The delays between attempts to rename a file. Other programs, such as virus scanners, open files in a way that blocks renaming.
+#: To the rest of the node, the wait looks like a slow disk.
 _RETRY_SECONDS = (0.01, 0.03, 0.1, 0.3, *[0.5] * 60)
-#: One for the position of each descriptor.
+#: One lock per file descriptor, so that no other thread moves the file position between a seek and its read or write.
 _position_locks: defaultdict[int, Lock] = defaultdict(Lock)
 
 
 def open(path: str, flags: int, mode: int) -> int:  # noqa: A001
-    """Open an existing file, or with O_CREAT a new one. It has the access list of its directory, and not `mode`."""
+    """Open an existing file, or create a new file if `flags` contains O_CREAT. Return the file descriptor.
+
+    `mode` is ignored: a new file inherits the access control list of its directory.
+    """
     import win32file
 
     access = win32file.GENERIC_READ | (win32file.GENERIC_WRITE if flags & (os.O_RDWR | os.O_WRONLY) else 0)
@@ -51,25 +60,29 @@ def pwrite(descriptor: int, data: bytes | memoryview, offset: int) -> int:
 def listdir(path: str) -> list[str]:
     names = os.listdir(path)
     for name in names:
-        if name.endswith(_REMOVED):  # It is still open, or a process was killed in `remove`.
+        # `remove` has left this file behind, because the file is still open or because the process was killed.
+        if name.endswith(_REMOVED):
             with suppress(OSError):
                 os.remove(os.path.join(path, name))
     return [name for name in names if not name.endswith(_REMOVED)]
 
 
 def remove(path: str) -> None:
-    """The name is free at once, even if the file is open."""
+    """Remove a file. Its name can be reused immediately, even if the file is still open."""
     if not os.path.isfile(path):
         os.remove(path)
         return
     aside = os.path.join(os.path.dirname(path), os.urandom(8).hex() + _REMOVED)
     replace(path, aside)
-    with suppress(FileNotFoundError, PermissionError):  # `listdir` in another thread may have been faster.
+    with suppress(FileNotFoundError, PermissionError):  # `listdir` in another thread may have deleted the renamed file already.
         os.remove(aside)
 
 
 def replace(old: str, new: str) -> None:
-    """`old` may be open. This fails if `new` stays open."""
+    """Rename `old` to `new`, replacing any existing file.
+
+    `old` may be open. If `new` is open, retry for about 30 seconds, and raise PermissionError if it stays open.
+    """
     for seconds in _RETRY_SECONDS:
         try:
             return os.replace(old, new)
@@ -84,5 +97,5 @@ def lock(descriptor: int) -> None:
     """Lock a file until the descriptor is closed, or raise BlockingIOError."""
     try:
         msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
-    except OSError as error:  # Wine sets no number.
+    except OSError as error:  # Catch every OSError, because Wine sets no errno when the file is locked.
         raise BlockingIOError(errno.EAGAIN, "the file is locked") from error

@@ -1,9 +1,11 @@
-"""The network between nodes, based on Twisted's AMP.
+"""The network between nodes, based on Twisted's AMP. AMP sends each message as a "box" of keys and values.
 
-Dialling takes at most 2 s, and is repeated after growing pauses of up to 1 s. The node that dialled sends a `Ping` every 0.5 s,
-and both close a connection after 3 s without data. The other node sends pings, too, while it has received only a part of a box,
-or while a large message of its own is on its way.
+A node dials (connects to) each of its peers. An attempt takes at most 2 s, and is retried with exponential backoff of up to 1 s.
 
-A Raft message or snapshot chunk of more than 4 KiB counts as on its way until a later ping is answered, or the connection is
-lost. Until then, a chunk is not repeated, and further messages stay on the same connection.
+The node that dialled sends a `Ping` every 0.5 s, and both nodes close the connection after 3 s without data. The accepting node
+sends pings only while it has received an incomplete box, or while a large message that it sent is in flight.
+
+A Raft message or snapshot chunk is large if it exceeds 4 KiB. It counts as in flight until the peer answers a ping that was sent
+after it, or until the connection is lost. While it is in flight, a chunk is not sent again, and further messages use the same
+connection so that they cannot overtake it.
 """

@@ -33,7 +33,11 @@ UNSUPPORTED_REQUEST = "the peer's release of hraft does not support this request
 
 
 class Fields(amp.Argument):
-    """An argument that is a struct. Each of its fields is a key of the box, and may be longer than a value of AMP."""
+    """An AMP argument whose value is a msgspec struct.
+
+    Each field of the struct becomes a separate key in the AMP box. A field may exceed AMP's size limit for values, because
+    `BoxCodec` splits it.
+    """
 
     def __init__(self, subject: type[msgspec.Struct]) -> None:
         super().__init__()
@@ -47,23 +51,24 @@ class Fields(amp.Argument):
 
 
 # --- errors -----------------------------------------------------------------------------------------
-#
-# AMP sends an exception as a code and a text. These three stand in for errors that are more than their message.
+# AMP sends an exception as only an error code and a message. The next three classes represent errors that have additional
+# attributes, and encode these attributes in the code or the message.
 
 
 class _LeaderId(Exception):
-    """NotLeader. The text is the id of the leader, or empty."""
+    """Represents NotLeader on the wire. The message is the leader's id, or empty if the leader is unknown."""
 
 
 class _RemovalIndex(Exception):
-    """NodeRemoved. The text is the index."""
+    """Represents NodeRemoved on the wire. The message is the index of the entry that removed the node."""
 
 
 class _TemporaryRefusal(Exception):
-    """A ChangeRefused that is temporary."""
+    """Represents ChangeRefused with `temporary=True` on the wire."""
 
 
-#: The code of an error is the name of its class. AMP takes the first class that matches, so subclasses come first.
+#: The AMP error code for each exception class, usually the name of the class. AMP uses the first class that matches an exception,
+#: so subclasses must come before their base classes.
 _ERRORS: dict[type[Exception], bytes] = {
     **{kind: kind.__name__.encode() for kind in reversed(REQUEST_ERRORS) if kind.__init__ is HraftError.__init__},
     BadMessage: b"BadMessage",
@@ -75,7 +80,7 @@ _ERRORS: dict[type[Exception], bytes] = {
 
 
 def error_to_send(error: HraftError) -> Exception:
-    """Return the exception that a responder raises to send this error."""
+    """Return the exception that an AMP responder must raise so that the peer receives `error`."""
     match error:
         case NotLeader():
             return _LeaderId(error.leader_id or "")
@@ -87,7 +92,7 @@ def error_to_send(error: HraftError) -> Exception:
 
 
 def error_received(error: BaseException) -> BaseException:
-    """Return the error of hraft for an exception of `callRemote`."""
+    """Convert an exception from AMP's `callRemote` to the corresponding hraft error. Return others unchanged."""
     match error:
         case _LeaderId():
             return NotLeader(str(error) or None)
@@ -108,7 +113,7 @@ def error_received(error: BaseException) -> BaseException:
 
 
 class PeerCommand(amp.Command):
-    """The `amp.Command` from which all others inherit their errors. A fatal error closes the connection."""
+    """The base class of all commands between nodes, which declares their errors. A fatal error closes the connection."""
 
     errors = _ERRORS
     fatalErrors = {kind: _ERRORS[kind] for kind in (NodeCopied, WrongPeer, _RemovalIndex)}
@@ -121,7 +126,7 @@ class PeerCommand(amp.Command):
             reason = f"the argument {error.args[0].decode()!r} is missing"
         except (BadMessage, UnicodeDecodeError, TypeError) as error:  # `amp.Boolean` raises TypeError.
             reason = str(error)
-        # AMP applies `errors` only to what the responder raises.
+        # Raise the error with its AMP code directly, because AMP looks up `errors` only for exceptions from the responder.
         raise amp.RemoteAmpError(_ERRORS[BadMessage], reason)
 
     @classmethod
@@ -152,7 +157,10 @@ class Ping(PeerCommand):
 
 
 class Active(PeerCommand):
-    """Report that the sender is no longer passive (see `hraft.peers.transport`)."""
+    """Report that the sender has started to vote or acknowledge entries.
+
+    Peers then reject other copies of the sender's data directory (see `hraft.peers.transport`).
+    """
 
 
 class ForwardProposal(PeerCommand):
@@ -184,7 +192,7 @@ class ForwardChange(PeerCommand):
 
 
 class ForwardQuestion(PeerCommand):
-    """Ask the leader's application."""
+    """Send a query to the application that runs on top of Raft on the leader."""
 
     arguments = [(b"request", Fields(interface.ForwardQuestion))]
     response = [(b"response", Fields(interface.QuestionAnswer))]
@@ -205,11 +213,11 @@ class ShareView(PeerCommand):
 
 
 class ShareSightings(PeerCommand):
-    """Tell a member about other clusters, and ask whether it serves clients."""
+    """Report nodes of other clusters to a member, and ask whether that member serves clients."""
 
     arguments = [(b"request", Fields(interface.ShareSightings))]
     response = [(b"response", Fields(interface.ServingState))]
 
 
-#: All commands by their name. A PeerRequest is sent as the command with its name.
+#: All commands, by name. Each `PeerRequest` is sent as the command that has the same class name.
 COMMANDS = {command.__name__: command for command in PeerCommand.__subclasses__()}

@@ -1,6 +1,7 @@
 """The wire format between nodes: how structs and Raft messages are encoded in AMP boxes (docs/wire-format.md).
 
-A struct is encoded by the names and types of its fields, so there is no second declaration of a message here.
+A box is one AMP message, a dict of byte keys and byte values. The encoding of a struct is derived from the names and types of its
+fields, so this module does not have to declare each message again.
 """
 
 from __future__ import annotations
@@ -21,26 +22,30 @@ from hraft.raft import types
 from hraft.raft.codec import decode_entries, decode_snapshot, encode_entries, encode_snapshot
 from hraft.raft.types import APPEND_BYTES, Entry, Snapshot
 
-#: Limit of the size of a box. It must fit the largest entry and a full AppendEntries message.
+#: The maximum size of an AMP message (box). It must hold the largest log entry plus a full AppendEntries message.
 PEER_FRAME_BYTES = ENTRY_BYTES + APPEND_BYTES + 64 * 1024
-#: Limit of keys in a box: enough for PEER_FRAME_BYTES in values of 65,535 bytes each, plus the other fields.
+#: The maximum number of keys in an AMP box. It is enough to split `PEER_FRAME_BYTES` into values of 65,535 bytes each, and to add
+#: the other fields.
 PEER_FRAME_PARTS_COUNT = 256
 
 _KEY_BYTES = 255
-#: A longer value is split: its parts have the keys `name`, `name.1`, `name.2` and so on. All parts except the last are full.
+#: AMP's size limit for a value. A longer value is split into parts with the keys `name`, `name.1`, `name.2` and so on. All parts
+#: except the last have exactly this size.
 _VALUE_BYTES = 65535
 
 
 # --- boxes ------------------------------------------------------------------------------------------
-#
-# Twisted's own parser does not limit the size of a box.
+# This module has its own parser for AMP boxes, because Twisted's parser does not limit their size.
 
 
 _pack_length = Struct("!H").pack
 
 
 class BoxParser:
-    """Splits a byte stream into AMP boxes. It buffers at most one box of `size_limit_bytes` and 64 KiB of the next one."""
+    """Splits a byte stream into AMP boxes.
+
+    The parser buffers at most one box of `size_limit_bytes`, plus 64 KiB of the next box.
+    """
 
     def __init__(self, size_limit_bytes: int) -> None:
         self.size_limit_bytes = size_limit_bytes
@@ -55,7 +60,10 @@ class BoxParser:
         return bool(self._box_bytes or self._rest)
 
     def feed(self, data: bytes) -> Iterator[dict[bytes, bytes]]:
-        """Yield all boxes that are complete. Raises BadMessage if the stream is invalid; do not call it again after that."""
+        """Add received data, and yield each box that it completes.
+
+        Raises BadMessage if the stream is invalid. The parser must not be used after that.
+        """
         buffer = self._rest + data if self._rest else data
         key, box = self._key, self._box
         at, last = 0, len(buffer) - 2
@@ -146,7 +154,7 @@ _FIELD_TYPES: dict[Any, tuple[Callable[[Any], bytes], Callable[[bytes], Any]]] =
     tuple[Entry, ...]: (encode_entries, _decode_entries),
     Snapshot: (encode_snapshot, decode_snapshot),
 }
-#: Fields that earlier releases do not send. Their default is used then.
+#: The names of fields that earlier releases do not send. If such a field is missing, the decoder uses its default.
 _ADDED_FIELDS = {"is_behind"}
 
 
@@ -169,7 +177,7 @@ class BoxCodec(Generic[_T]):
             self._fields.append((field.name, field.name.encode(), encode, decode, default))
 
     def encode(self, value: _T) -> dict[bytes, bytes]:
-        """Return the content of the box. Raises BadMessage if a text cannot be encoded as UTF-8."""
+        """Return the keys and values of the AMP box for `value`. Raises BadMessage if a string cannot be encoded as UTF-8."""
         box: dict[bytes, bytes] = {}
         for name, key, encode, _, default in self._fields:
             field = getattr(value, name)
@@ -186,7 +194,10 @@ class BoxCodec(Generic[_T]):
         return box
 
     def decode(self, box: dict[bytes, bytes]) -> _T:
-        """Return the struct. Unknown keys are ignored, because later versions may send them. Raises BadMessage."""
+        """Return the struct that is encoded in `box`. Raises BadMessage.
+
+        Unknown keys are ignored, because later releases may add fields.
+        """
         values = []
         for name, key, _, decode, default in self._fields:
             data = box.get(key)
@@ -205,7 +216,7 @@ class BoxCodec(Generic[_T]):
 
 
 def _split(key: bytes, data: bytes) -> dict[bytes, bytes]:
-    """Return the parts of a value that is too long for AMP."""
+    """Split a value that is too long for AMP, and return its parts under the keys `key`, `key.1`, `key.2` and so on."""
     starts = range(0, len(data), _VALUE_BYTES)
     return {
         b"%b.%d" % (key, number) if number else key: data[start : start + _VALUE_BYTES] for number, start in enumerate(starts)
@@ -213,7 +224,7 @@ def _split(key: bytes, data: bytes) -> dict[bytes, bytes]:
 
 
 def _joined(key: bytes, box: dict[bytes, bytes]) -> bytes:
-    """Return a value that was split."""
+    """Reassemble a value that `_split` has spread over several keys of the box."""
     parts = [box[key]]
     while len(parts[-1]) == _VALUE_BYTES:
         parts.append(box.get(b"%b.%d" % (key, len(parts)), b""))
@@ -221,9 +232,9 @@ def _joined(key: bytes, box: dict[bytes, bytes]) -> bytes:
 
 
 # --- messages ---------------------------------------------------------------------------------------
-#
-# A message has no response. Raft repeats messages that were lost. InstallSnapshot itself is never sent, only its chunks: no node
-# can announce a file that it did not send.
+# Raft messages are one-way: AMP sends no response to them, and Raft itself resends what was lost. InstallSnapshot is missing from
+# the list on purpose. Only the snapshot's chunks are sent, so a peer cannot ask this node to install a file that the peer never
+# sent.
 
 
 _MESSAGES = (
@@ -242,7 +253,7 @@ MESSAGE_CODECS: dict[bytes, BoxCodec[Any]] = {message.__name__.encode(): BoxCode
 
 
 def encode_message(message: object) -> bytes:
-    """Serialize a Raft message or a snapshot chunk. Raises BadMessage if it is too large or a text is not valid Unicode."""
+    """Serialize a Raft message or a snapshot chunk. Raises BadMessage if it is too large or a string is not valid Unicode."""
     name = type(message).__name__
     command = name.encode()
     data = serialized({b"_command": command, **MESSAGE_CODECS[command].encode(message)})

@@ -27,8 +27,8 @@ from hraft.storage.snapshots import SNAPSHOT_NAME, snapshot_name, verified
 class BackupFile:
     """Writes a backup to a file, which gets its final name only when it is complete, verified and durable.
 
-    Methods raise OSError if a write fails and StorageFailed if fsync fails. The node does not have to stop, because its log is
-    not affected.
+    Methods raise OSError if a write fails, and StorageFailed if fsync fails. Neither error has to stop the node, because a failed
+    backup does not affect the Raft log.
     """
 
     def __init__(self, file_system: FileSystem, path: str) -> None:
@@ -44,12 +44,15 @@ class BackupFile:
         try:
             write_all(self._file, self.size_bytes, data)
         except OSError as error:
-            # Errors of write(2) do not contain the file name.
+            # Add the file name, which an error from write(2) does not contain.
             raise OSError(error.errno, error.strerror, self.temporary) from error
         self.size_bytes += len(data)
 
     def complete(self) -> Snapshot:
-        """Verify the file and rename it, replacing an older one. Return its snapshot. Raises LogCorrupted if it is incomplete."""
+        """Verify the temporary file and give it its final name, replacing any existing file.
+
+        Return the metadata of the snapshot in the file. Raises LogCorrupted if the file is incomplete.
+        """
         sync(self._file)
         self._file.close()
         snapshot = verified(self._file_system, self.temporary, None)
@@ -65,11 +68,11 @@ class BackupFile:
 
 
 class BackupDirectory:
-    """Writes backups of one node to a directory and keeps only the newest. Not thread-safe.
+    """Writes backups of one node to a directory, and keeps only the newest `kept_count` of them. Not thread-safe.
 
     The files are named `<cluster id>.<node id>.<index>-<term>.jsonl`, with both ids percent-encoded. Several nodes and clusters
-    may share the directory: files of others are not touched. The name contains the cluster id because a new cluster may have
-    lower indexes than an old one.
+    may share the directory, because each node touches only its own files. The name contains the cluster id because a new cluster
+    may have lower indexes than an old one, and its backups would otherwise be deleted as the oldest.
     """
 
     def __init__(self, file_system: FileSystem, path: str, cluster_id: str, node_id: str, kept_count: int) -> None:
@@ -121,7 +124,7 @@ class BackupDirectory:
 
 _HEADER_START = b'{"format":'
 _GZIP = b"\x1f\x8b"
-#: The first bytes of files that are not read -> what they are, and the way out.
+#: File formats that cannot be read as a backup. Maps the first bytes of such a file to an error message with advice.
 _FOREIGN = {
     b"\x28\xb5\x2f\xfd": "is compressed with zstd; decompress it first",
     b"\xfd7zXZ": "is compressed with xz; decompress it first",
@@ -133,7 +136,10 @@ _FOREIGN = {
 
 
 def is_original(path: str) -> bool:
-    """Whether a file begins and ends like a backup. Otherwise it may have been compressed or edited: see `copy_original`."""
+    """Return whether a file begins and ends like an unmodified backup.
+
+    If not, the file may have been compressed or saved by an editor, and `copy_original` can undo that.
+    """
     with open(path, "rb") as file:
         begin = file.read(1)
         file.seek(-min(2, os.fstat(file.fileno()).st_size), os.SEEK_END)
@@ -141,10 +147,10 @@ def is_original(path: str) -> bool:
 
 
 def copy_original(source: BufferedReader | GzipFile, target: IO[bytes], name: str) -> None:
-    """Copy a backup as it was before it was compressed with gzip, or before an editor changed its line ends.
+    """Copy a backup from `source` to `target`, undoing gzip compression and the changes that text editors make.
 
-    Byte order marks and empty lines are omitted, too. The checksum still covers the result. `name` is used in error messages.
-    Raises LogCorrupted if the file cannot be read.
+    Line endings are normalized, and byte order marks and empty lines are dropped. The result has the original bytes again, so the
+    backup's checksum still applies. `name` is used in error messages. Raises LogCorrupted if the file cannot be read.
     """
     begin = source.peek(8)
     for signature, problem in _FOREIGN.items():
@@ -166,9 +172,10 @@ def copy_original(source: BufferedReader | GzipFile, target: IO[bytes], name: st
 
 
 def _read_header(source: BufferedReader | GzipFile, name: str) -> bytes:
-    """Return the first line that is not empty, or no bytes if there is none. Raises LogCorrupted if it cannot be a header.
+    """Return the first line that is not empty, or `b""` if there is none.
 
-    A wrong file may be larger than the memory and have no line ends, so it must be refused before its lines are copied.
+    Raises LogCorrupted if the line cannot be a snapshot header. This rejects a wrong file before its lines are copied, which
+    matters because such a file may have no newlines and be larger than the available memory.
     """
     way_out = "pass a file that `hraft backup` wrote"
     while line := source.readline(limits.ENTRY_BYTES):

@@ -1,7 +1,7 @@
-"""A file next to the log that names an entry known to be committed (docs/disk-format.md).
+"""The file commit.json, which records the id of a log entry that is known to be committed (docs/disk-format.md).
 
-The file is not synced, so writing it is cheap. It only names an entry that is durable in this log, and a damaged file is ignored.
-So a crash or a damaged disk can make the file useless, but not harmful.
+The file is not synced, so writing it is cheap. It only ever refers to an entry that is durable in this node's log, and a damaged
+file is ignored. So a crash or a damaged disk can make the file useless, but not harmful.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _NOTE_BYTES = 256
 
 
 def write_commit_note(file_system: FileSystem, directory: str, entry_id: EntryId) -> None:
-    """Replace the file. If the process is killed, either the old or the new file remains."""
+    """Record `entry_id` in commit.json. If the process is killed meanwhile, either the old or the new file remains."""
     head = b'{"index":%d,"term":%d' % (entry_id.index, entry_id.term)
     temporary = f"{directory}/{_NAME}.writing"
     file = file_system.create(temporary)
@@ -30,7 +30,7 @@ def write_commit_note(file_system: FileSystem, directory: str, entry_id: EntryId
 
 
 def read_commit_note(file_system: FileSystem, directory: str) -> EntryId:
-    """Return the id of the entry, or ORIGIN if the file is missing or damaged."""
+    """Return the id of the committed entry that commit.json records, or `ORIGIN` if the file is missing or damaged."""
     try:
         file = file_system.open(f"{directory}/{_NAME}")
     except FileNotFoundError:

@@ -38,7 +38,10 @@ _log = Logger()
 
 
 class OutOfDescriptors(StorageFull):
-    """No more files can be opened. The disk works, nothing was changed, and the same call may be repeated."""
+    """The process or the system has run out of file descriptors.
+
+    The disk works and nothing was changed, so the call may be retried.
+    """
 
     def __init__(self, error: OSError) -> None:
         super().__init__(f"no more files can be opened: {error}; raise the limit of open files (docs/operating.md#open-files)")
@@ -71,7 +74,10 @@ class File(Protocol):
 
 
 class FileSystem(Protocol):
-    """The file system operations that storage needs. Creating, renaming or removing is durable only after `fsync_directory`."""
+    """The file system operations that storage needs.
+
+    The creation, renaming or removal of a file is durable only after `fsync_directory`.
+    """
 
     def make_directory(self, path: str) -> None:
         """Create a directory that only this user can access, unless it exists."""
@@ -100,7 +106,8 @@ class LocalFile:
         try:
             self._descriptor = posix_calls.open(path, flags, 0o600)
         except OSError as error:
-            # A disk without free inodes fails only here, and still has free space.
+            # Count a full disk as a failure here as well. A disk that has run out of inodes fails only when a file is created,
+            # and still reports free space.
             if counters is not None and is_full(error):
                 counters.failed()
             raise
@@ -112,7 +119,7 @@ class LocalFile:
         return os.path.samestat(os.fstat(self._descriptor), os.stat(self.path))
 
     def read(self, offset: int, length: int) -> bytes:
-        # One pread returns at most 2 GiB, and some file systems return fewer bytes than are available.
+        # Read in a loop: one pread returns at most 2 GiB, and some file systems return fewer bytes than are available.
         parts = []
         while length > 0 and (part := posix_calls.pread(self._descriptor, min(length, 1 << 30), offset)):
             parts.append(part)
@@ -174,7 +181,8 @@ class LocalFileSystem:
         try:
             return LocalFile(path, flags, self._counters)
         except FileExistsError:
-            # Do not reuse the existing file: if other users can write to the directory, it may be a link, or be open elsewhere.
+            # Do not reuse the existing file. If other users can write to the directory, the file may be a link, or another
+            # process may have it open.
             posix_calls.remove(path)
             return LocalFile(path, flags, self._counters)
 
@@ -192,7 +200,11 @@ class LocalFileSystem:
 
 
 def open_to_read(file_system: FileSystem, path: str) -> File:
-    """Open an existing file that is only read. Tools that watch a directory report each local file that was open for writing."""
+    """Open an existing file for reading only.
+
+    `FileSystem.open` opens files for reading and writing. Tools that watch a directory would report each such file, even if
+    nothing was written.
+    """
     if isinstance(file_system, LocalFileSystem):
         return LocalFile(path, os.O_RDONLY)
     return file_system.open(path)
@@ -285,7 +297,11 @@ def sync(file: File) -> None:
 
 
 def sync_directory(file_system: FileSystem, path: str) -> None:
-    """Make the names in a directory durable. Raises StorageFailed like `sync`. Waits while no file can be opened."""
+    """Sync a directory, so that the creation, renaming and removal of its files are durable.
+
+    Raises StorageFailed for a failed sync, as `sync` does. If the process is out of file descriptors, this blocks until one is
+    free.
+    """
     wait_for_descriptor(lambda: _sync_directory(file_system, path))
 
 
@@ -308,7 +324,8 @@ def replace_file(file_system: FileSystem, directory: str, name: str, data: bytes
     finally:
         file.close()
     file_system.rename(temporary, f"{directory}/{name}")
-    # The reactor thread replaces files, too. It must not wait for a descriptor, because only it can close connections.
+    # Unlike `sync_directory`, do not wait for a free file descriptor here. This function also runs in the reactor thread, which
+    # could wait forever, because only that thread can free descriptors by closing connections.
     _sync_directory(file_system, directory)
 
 
@@ -323,7 +340,8 @@ class DiskUse(msgspec.Struct, frozen=True):
 def disk_use(path: str) -> DiskUse:
     """Return the disk space that the data directory `path` uses, and the space that is still available to this user.
 
-    Raises OSError if the file system reports no size, as some FUSE file systems do. This does not mean that the disk is full.
+    Raises OSError if the file system reports a total size of 0, as some FUSE file systems do. Such a report does not mean that
+    the disk is full.
     """
     found = disk_space(path)
     if found.total_bytes == 0:
@@ -343,20 +361,20 @@ def _size_bytes(directory: str) -> int:
 
 
 def is_full(error: OSError) -> bool:
-    """Return whether the disk or the quota is full. The disk works, and the same call may succeed later."""
+    """Return whether `error` means that the disk or the quota is full. The disk still works, so a retry may succeed."""
     return error.errno in (errno.ENOSPC, errno.EDQUOT)
 
 
 def is_out_of_descriptors(error: OSError) -> bool:
-    """Return whether the process or the system has too many open files. That says nothing about the disk."""
+    """Return whether `error` means that the process or the system is out of file descriptors. That is not a disk failure."""
     return error.errno in (errno.EMFILE, errno.ENFILE)
 
 
 def wait_for_descriptor(function: Callable[[], T]) -> T:
-    """Call a function that opens a file, and block and repeat it for as long as no file can be opened.
+    """Call `function`, which opens a file, and keep retrying for as long as the process is out of file descriptors.
 
-    This is for the middle of a change, which its caller could not repeat as a whole. The node behaves as with a slow disk. Do
-    not call this in the reactor thread of a running node.
+    Use this in the middle of an operation with several steps, which the caller could not retry as a whole. To the rest of the
+    node, the wait looks like a slow disk. This function blocks, so do not call it in the reactor thread of a running node.
     """
     is_logged = False
     while True:
@@ -373,7 +391,10 @@ def wait_for_descriptor(function: Callable[[], T]) -> T:
 
 @contextmanager
 def unless_out_of_descriptors() -> Iterator[None]:
-    """End work that can be left out, such as a periodic check, if no more files can be opened."""
+    """Silently skip the rest of the `with` block if the process runs out of file descriptors.
+
+    Use this for optional work, such as a periodic check.
+    """
     try:
         yield
     except OSError as error:
@@ -382,12 +403,12 @@ def unless_out_of_descriptors() -> Iterator[None]:
 
 
 def replaced(path: str) -> FileNotFoundError:
-    """Return the error for a file of a running node in whose place there is another or a shorter one."""
+    """Return the error to raise when a file was replaced or truncated while the node was running."""
     return FileNotFoundError(errno.ENOENT, "the file was replaced", path)
 
 
 def names_in(file_system: FileSystem, directory: str) -> list[str]:
-    """Return the names in a directory, which need not exist."""
+    """Return the file names in a directory, or an empty list if the directory does not exist."""
     try:
         return file_system.listdir(directory)
     except FileNotFoundError:
@@ -395,7 +416,7 @@ def names_in(file_system: FileSystem, directory: str) -> list[str]:
 
 
 def after_a_loss(directory: str) -> str:
-    """Return what an operator can do about a data directory that lacks acknowledged data."""
+    """Return advice for the operator of a data directory that has lost acknowledged data, for use in error messages."""
     return (
         "Keep this directory, and do not use an older copy of it. If you have moved a file, put it back. If the other members "
         "are a majority, run `hraft members replace` for this node, and start it with an empty data directory and --join. "
@@ -404,14 +425,17 @@ def after_a_loss(directory: str) -> str:
 
 
 class FailStop:
-    """A context manager around all disk access of one storage, which stops using a disk after its first failure.
+    """A context manager that wraps all disk access of one `Storage`, and stops using the disk after its first failure.
 
     It converts OSError to StorageFull or StorageFailed. After the first StorageFailed, every further use raises StorageFailed,
     because the data on disk is unknown. All threads share one instance.
     """
 
     def __init__(self, directory: str, last_index: Callable[[], int] = lambda: 0) -> None:
-        """`last_index` returns the last durable entry of the log, or 0. The arguments are for the message about a lost file."""
+        """Both arguments are used only in error messages, such as the message about a lost file.
+
+        `last_index` returns the index of the last durable log entry, or 0 if there is none.
+        """
         self._directory = directory
         self._last_index = last_index
         self._reason = ""
@@ -443,6 +467,6 @@ class FailStop:
                 raise StorageFull(f"the disk is full: {error}; free disk space, and the write is repeated") from error
             if is_out_of_descriptors(error):
                 raise OutOfDescriptors(error) from error
-            # An error of a read or a write has no file name.
+            # An error from a read or a write contains no file name, so name the directory instead.
             self._reason = str(error) if error.filename else f"{self._directory}: {error}"
             raise StorageFailed(f"the disk failed: {self._reason}") from error

@@ -1,11 +1,13 @@
 """The log on disk: encoding batches, reading segments at startup and appending to them (docs/disk-format.md).
 
-A batch is the unit of one save. It is written with one write and one fdatasync. Batches are stored in segment files.
+A batch is the data of one save. It is written with one write and one fdatasync. The log consists of segment files, each of which
+holds a sequence of batches.
 
-Only one save is in flight at a time, so a crash can damage only the last batch. At startup, a damaged last batch is a torn
-tail and is removed, unless `log_end` shows that it was complete. If any part of a later batch follows the damage, the damaged
-batch had been acknowledged. Such damage is corruption and is never removed. It is ignored only if a valid snapshot covers all
-entries that may be affected.
+Only one save is in flight at a time, so a crash can damage only the last batch. Such an incomplete last batch is called a torn
+tail. It is removed at startup, unless log-end.json (see `log_end`) shows that the batch had been complete.
+
+If any part of a later batch follows a damaged batch, the damaged batch had already been acknowledged. That is corruption, and the
+batch is never removed. The damage is ignored only if a valid snapshot covers all entries that may be affected.
 """
 
 from __future__ import annotations
@@ -38,20 +40,20 @@ from hraft.storage.files import (
 
 #: A new segment is created when the last one reaches this size.
 SEGMENT_BYTES = 16 * 1024 * 1024
-#: The last segment is extended in steps of this size, because fdatasync is faster on a file that does not grow.
+#: The last segment file is preallocated with padding in steps of this size, because fdatasync is faster on a file that does not
+#: grow.
 SEGMENT_PADDING_BYTES = 512 * 1024
 
 
 # --- batches ----------------------------------------------------------------------------------------
-#
-# A batch is a header line followed by one line per entry. The header contains the hard state and the truncation, so that
-# neither can be on disk without the entries that belong to it.
+# A batch, the data of one save, is a header line followed by one line per entry. The header contains the hard state (term and
+# vote) and the index from which the log is truncated. So neither can be on disk without the entries that were saved with it.
 
 
-#: `truncate_from` of a batch that replaces the whole log. The new log may start at any index.
+#: The special value of `truncate_from` for a batch that replaces the whole log. The new log may start at any index.
 RESET = 0
 
-#: The number of digits is limited because `int()` rejects very long numbers. Every valid header matches.
+#: Matches every valid batch header. The number of digits is limited because `int()` rejects very long numbers.
 _HEADER = re.compile(
     rb'\{"batch":(\d{1,19}),"term":(\d{1,19}),"voted_for":(null|"(?:[^"\\\n]|\\[^\n]){0,4000}"),"truncate_from":(null|\d{1,19}),'
     rb'"lines":(\d{1,19}),"bytes":(\d{1,19})(,"crc":"([0-9a-f]{8})"\}\n)'
@@ -115,9 +117,11 @@ def _hard_state(term: bytes, voted_for: bytes) -> HardState:
 def find_other_header(data: bytes, offset: int, number: int) -> int | None:
     """Return the offset of the first header at or after `offset` whose batch number is not `number`, or None.
 
-    This also searches inside lines, because the newline before the header may be damaged. A client cannot forge a header in a
-    command. A header ends with `"}` and a newline, and at the end of an entry's line this `}` closes the entry. So the command
-    would have to be a header without its `}`, which is not a complete JSON text.
+    The search also matches in the middle of a line, because the newline before a header may be damaged.
+
+    A client cannot forge a match by putting a header into a command. A header ends with `"}` and a newline, so a match would have
+    to be at the end of an entry's line, where the `}` belongs to the entry and not to the command. The command would have to be a
+    header without its closing `}`, and that is not valid JSON.
     """
     return next((found.start() for found in _HEADER.finditer(data, offset) if int(found[1]) != number), None)
 
@@ -134,8 +138,8 @@ _BATCH_END = b"}\n"
 def segment_name(batch: int, index: int) -> str:
     """Return a segment's file name, built from the number of its first batch and the index of its first entry.
 
-    The batch number defines the order of the segments. The index cannot, because after a truncation a new segment may start
-    at the same or a lower index than an older one.
+    The batch number comes first, because it defines the order of the segments. The index cannot define it: after a truncation, a
+    new segment may start at the same or a lower index than an older segment.
     """
     return f"{batch:020d}-{index:020d}.jsonl"
 
@@ -154,8 +158,8 @@ class LogDamaged(LogCorrupted):
 class Segment(msgspec.Struct):
     """One file of the log.
 
-    `last_index` is the last index of the log as of this segment's last batch, or 0 if a later reset made the segment obsolete.
-    `end` is the byte offset after the last valid batch.
+    `last_index` is the index of the log's last entry after this segment's last batch was written. It is 0 if the whole log was
+    reset later, which makes the segment obsolete. `end` is the byte offset after the last valid batch.
     """
 
     name: str
@@ -165,7 +169,11 @@ class Segment(msgspec.Struct):
 
 
 class TornTail(msgspec.Struct, frozen=True):
-    """An incomplete last batch, left by a crash. The segment is valid up to the byte offset `end`, which may be 0."""
+    """An incomplete last batch that a crash has left in the segment file `name`.
+
+    The file has `size` bytes, and is valid up to the byte offset `end`, which may be 0. `batch` is the number of the incomplete
+    batch.
+    """
 
     name: str
     end: int
@@ -176,8 +184,10 @@ class TornTail(msgspec.Struct, frozen=True):
 class FoundLog(msgspec.Struct):
     """The result of reading all segments. `entries` start at `first_index` and end before `next_index`.
 
-    `reaches_index` is the first index on disk. `first_index` may be higher, because entries that are no longer needed are not
-    kept in memory. `covered` describes damage that was ignored because a snapshot covers it.
+    `reaches_index` is the index of the oldest entry on disk. `first_index` may be higher, because entries that are no longer
+    needed are not kept in memory.
+
+    `covered` has a message for each damaged place that was ignored because a snapshot covers the affected entries.
     """
 
     segments: list[Segment] = msgspec.field(default_factory=list)
@@ -197,9 +207,11 @@ class FoundLog(msgspec.Struct):
 def read_log(file_system: FileSystem, directory: str, keep_index: int, covered_index: int = 0) -> FoundLog:
     """Read and verify all segments without changing them.
 
-    Entries below `keep_index` are verified but not returned. `covered_index` is the index of the newest valid snapshot, or 0.
-    Damaged segments are skipped if the snapshot contains all their entries that a later segment does not replace. Raises
-    LogCorrupted, or its subclass LogDamaged if the location of the damage is known.
+    Entries below `keep_index` are verified but not returned. `covered_index` is the index of the newest valid snapshot, or 0 if
+    there is none.
+
+    A damaged segment is skipped if none of its entries is needed: each must be covered by the snapshot or replaced by a later
+    segment. Other damage raises LogCorrupted, or its subclass LogDamaged if the location of the damage is known.
     """
     names = [name for name in names_in(file_system, directory) if name.endswith(".jsonl")]
     for name in names:
@@ -225,7 +237,7 @@ def read_log(file_system: FileSystem, directory: str, keep_index: int, covered_i
             skipped += [Segment(name, _name_numbers(name)[1]) for name in names[:begin]]
             names = names[begin:]
         finally:
-            # Compaction removes the skipped segments.
+            # List the skipped, damaged segments in the result too, so that log compaction deletes their files later.
             reader.found.segments[:0] = skipped
             reader.found.covered = covered
 
@@ -246,7 +258,7 @@ class _LogReader:
         self._data = b""
 
     def read_segment(self, name: str, is_last: bool) -> None:
-        """Read one segment up to its end or to a torn tail."""
+        """Read one segment file into `found`, up to its end or to an incomplete last batch."""
         found = self.found
         first_batch, first_index = _name_numbers(name)
         if not found.segments:
@@ -333,10 +345,14 @@ class _LogReader:
         found.reaches_index = min(found.reaches_index, index)
 
     def _record_torn_tail(self, segment: Segment, problem: str, is_last: bool) -> None:
-        """Record a torn tail. Raise LogDamaged if a later save had started, because then this batch had been acknowledged."""
+        """Record that the segment ends with an incomplete batch, left by a crash.
+
+        Raises LogDamaged instead if there is any trace of a later save. In that case the batch had been complete and
+        acknowledged, so the damage is corruption.
+        """
         number = self.found.last_batch + 1
-        # Old segments are removed only after a newer one is durable. So only the very first save can be torn without an earlier
-        # segment.
+        # A crash cannot leave a log whose oldest segment has no valid batch, except during the very first save. Old segments are
+        # removed only after a newer segment is durable.
         if number > 1 and segment.end == 0 and not self.found.segments:
             self._raise_damaged(0, f"{problem}, and there is no earlier segment")
         if not is_last:
@@ -384,7 +400,7 @@ class Journal:
         self._file: File | None = None
         #: Size of the last segment's file in bytes, including padding.
         self._allocated = 0
-        #: Where a batch of the last segment ended at the previous `check_files`.
+        #: The byte offset at which the last segment's data ended during the previous call of `check_files`.
         self._checked_end = 0
         if self._segments:
             self._file = file_system.open(self._path(self._segments[-1]))
@@ -411,31 +427,33 @@ class Journal:
         return self._segments[-1].name if self._segments else ""
 
     def sync(self) -> None:
-        """Make the log durable as it was found. A killed process may have written its last batch without syncing it."""
+        """Sync the log that was read at startup. A killed process may have written its last batch without syncing it."""
         if self._file is not None:
             sync(self._file)
             sync_directory(self._file_system, self._directory)
 
     def is_at_path(self) -> bool:
-        """Return whether the path of the open segment is known to lead to it."""
+        """Return whether the open segment file is still at its path. Return False if none is open, or if the check fails."""
         try:
             return self._file is not None and self._file.is_at_path()
         except OSError:
             return False
 
     def check_files(self) -> None:
-        """Raise FileNotFoundError if a segment is gone, or was replaced or shortened, so that a start would not find it whole."""
+        """Raise FileNotFoundError if a segment file was deleted, replaced or truncated, so that a restart would lose entries."""
         self._file_system.listdir(self._directory)
         if self._file is None:
             return
         if not self._file.is_at_path():
             raise replaced(self._file.path)
-        # After a copy was written over the file, the next batch leaves a hole, but the end looks right again.
+        # Also check the position at which the segment ended during the previous call. If the file was overwritten with an older
+        # copy, the next append makes its end look right again, but leaves a hole before the new batch.
         _check_batch_end(self._file, self._checked_end)
         self._checked_end = self._segments[-1].end
         for segment in self._segments:
             with closing(open_to_read(self._file_system, self._path(segment))) as file:
-                if segment.end:  # Otherwise it is damaged, and waits for the compaction.
+                # `end` is 0 for a damaged segment that was skipped at startup, and that the next compaction will delete.
+                if segment.end:
                     _check_batch_end(file, segment.end)
 
     def append(self, hard_state: HardState, truncate_from: int | None = None, entries: Sequence[Entry] = ()) -> None:
@@ -452,8 +470,9 @@ class Journal:
     def reset(self, hard_state: HardState, next_index: int, entries: Sequence[Entry] = ()) -> None:
         """Replace the whole log with one that starts at `next_index`.
 
-        The old segments are removed last. After a crash before the new segment is complete, the old log is still valid. After a
-        later crash, the RESET batch in the new segment makes any remaining old segments obsolete.
+        The old segments are removed last, which makes the change safe against crashes. If the node crashes before the new segment
+        is complete, the old log is still valid. If it crashes after that, the `RESET` batch in the new segment makes any
+        remaining old segments obsolete.
         """
         _check_order(next_index, next_index, entries)
         self._begin_segment(next_index, encode_batch(self._last_batch + 1, hard_state, RESET, entries))
@@ -489,14 +508,19 @@ class Journal:
         except OSError as error:
             self._undo_write(file, segment.end, error)
         end = segment.end + len(data)
-        # A batch like this one would not fit into the padding, which would be written in vain.
+        # Add new padding when the old padding is used up, but not after a batch that is at least as large as the padding. Another
+        # batch of that size would not fit into it, so writing the padding would be wasted.
         if end > self._allocated and len(data) < SEGMENT_PADDING_BYTES:
             self._pad(file, end)
         sync(file)
         segment.end = end
 
     def _undo_write(self, file: File, end: int, error: OSError) -> NoReturn:
-        """Truncate the file to `end` after a failed write, then raise StorageFull. Raise StorageFailed if that is impossible."""
+        """Handle a failed append, and raise.
+
+        If the disk is full, truncate the file back to `end` and raise StorageFull. Raise StorageFailed if the write failed for
+        another reason, or if the truncation fails.
+        """
         if not is_full(error):
             raise StorageFailed(f"{file.path}: a write failed: {error}") from error
         try:
@@ -509,13 +533,13 @@ class Journal:
         raise StorageFull(f"{file.path}: the disk is full: {error}; free disk space, and the write is repeated") from error
 
     def _pad(self, file: File, end: int) -> None:
-        """Extend the file for later batches if the disk has room (see "Padding" in docs/disk-format.md)."""
+        """Preallocate space after `end` for later batches, if the disk has room (see "Padding" in docs/disk-format.md)."""
         self._allocated = end
         try:
             write_all(file, end, self._padding)
             self._allocated += len(self._padding)
         except OSError as error:
-            # Padding that was written only in part is valid too.
+            # Ignore a full disk, because partly written padding is still valid.
             if not is_full(error):
                 raise StorageFailed(f"{file.path}: a write failed: {error}") from error
 
@@ -543,7 +567,8 @@ class Journal:
             self._file_system.remove(path)
         except OSError as second:
             raise StorageFailed(f"{path}: the disk is full, and the incomplete file cannot be removed: {second}") from second
-        # If the file came back after a crash, the batches before it would seem to be followed by a later save.
+        # Make the removal durable. If the incomplete file reappeared after a crash, recovery would take it for a save that
+        # followed all batches in the previous segment.
         sync_directory(self._file_system, self._directory)
         raise StorageFull(f"{path}: the disk is full: {error}; free disk space, and the write is repeated") from error
 
@@ -559,7 +584,7 @@ class Journal:
 
 
 def repair(file_system: FileSystem, directory: str, found: FoundLog) -> None:
-    """Remove a torn tail durably, so that the next batch follows a valid one."""
+    """Durably remove the incomplete last batch that a crash has left, if any, so that the next batch follows a valid one."""
     torn = found.torn
     if torn is None:
         return
@@ -577,13 +602,17 @@ def repair(file_system: FileSystem, directory: str, found: FoundLog) -> None:
 
 
 def _check_batch_end(file: File, end: int) -> None:
-    """Raise FileNotFoundError unless a batch ends at this offset. An earlier copy can have the same size, because of padding."""
+    """Raise FileNotFoundError unless a batch ends at the byte offset `end`.
+
+    This detects a segment file that was overwritten with an older copy. The file size does not show that, because padding can
+    give the older copy the same size.
+    """
     if file.read(end - len(_BATCH_END), len(_BATCH_END)) != _BATCH_END:
         raise replaced(file.path)
 
 
 def _check_order(first_index: int, next_index: int, entries: Sequence[Entry]) -> None:
-    """Raise ValueError if a batch would leave a gap in the log, because the next start would reject such a log."""
+    """Raise ValueError if a batch would leave a gap in the log, because the node could not restart with such a log."""
     if not 1 <= first_index <= next_index:
         raise ValueError(f"truncate_from {first_index} is not in 1 to {next_index}, where the log ends")
     if entries and (entries[0].index != first_index or entries[-1].index != first_index + len(entries) - 1):

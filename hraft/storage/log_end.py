@@ -1,13 +1,17 @@
-"""A file outside the log that records how far the log has reached, so that a start notices a missing end (docs/disk-format.md).
+"""The file log-end.json, which records how far the log has reached (docs/disk-format.md).
 
-A log whose newest segment is gone, or is an earlier copy, is valid in itself. Only this file shows that it was longer.
+A starting node uses the file to detect that the end of its log is missing. The log alone cannot show that: it still looks valid
+if its newest segment file was deleted, or was replaced with an older copy.
 
-The file names a batch only after that batch is durable, and the numbers of batches only grow. So every version of the file stays
-true: it does no harm if a crash loses its last change, or if an earlier release continues the log without changing it.
+The file refers to a batch (one write to the log) only after that batch is durable, and batch numbers only increase. So an
+outdated version of the file is still a correct lower bound. It does no harm if a crash loses the last update of the file, or if
+an earlier release appends to the log without updating the file.
 
-The file is changed in place. A start syncs the log before it changes the file. The file is synced at each start and stop, and
-when a new segment is created, before its first batch is acknowledged. Otherwise it is written without a sync: with
-`commit.json`, up to five times a second, and a second after any other change.
+The file is overwritten in place. At startup, the node syncs the log before it updates the file.
+
+The file is synced when the node starts or stops. It is also synced when a new segment is created, before the first batch in that
+segment is acknowledged. All other updates are not synced. They happen together with each write of `commit.json`, up to five times
+a second, and one second after any other change of the log.
 """
 
 from __future__ import annotations
@@ -19,14 +23,17 @@ import msgspec
 from hraft.storage.files import FileSystem, replace_file, sync, write_all
 
 LOG_END_NAME = "log-end.json"
-#: The file is padded to one sector and changed in place, so that a change needs no free space and no sync of the directory.
+#: The file is padded to the size of one disk sector and overwritten in place. So an update needs neither free disk space nor a
+#: sync of the directory.
 _FILE_BYTES = 512
 
 
 class LogEnd(msgspec.Struct, frozen=True):
-    """The log of a node of this cluster had `batch` in `segment`, during the `start` with this number.
+    """The content of log-end.json: how far the log had reached when the file was written.
 
-    The names of the other files are only for messages.
+    `batch` is the number of the last batch (one write to the log), and `segment` is the name of the log file that contains it.
+    `start` is the node's start counter at that time. The file names in `oldest_segment` and `newest_snapshot` are used only in
+    error messages.
     """
 
     cluster_id: str
@@ -38,7 +45,10 @@ class LogEnd(msgspec.Struct, frozen=True):
 
 
 def write_log_end(file_system: FileSystem, directory: str, end: LogEnd, is_durable: bool) -> None:
-    """Bring the file up to date. A file that is missing, or has another size, is always replaced durably."""
+    """Write `end` to log-end.json, and sync the file if `is_durable` is true.
+
+    The file is normally overwritten in place. If it is missing or has an unexpected size, it is replaced and always synced.
+    """
     data = _encode(end)
     try:
         file = file_system.open(f"{directory}/{LOG_END_NAME}")
@@ -59,7 +69,10 @@ def write_log_end(file_system: FileSystem, directory: str, end: LogEnd, is_durab
 
 
 def read_log_end(file_system: FileSystem, directory: str, cluster_id: str | None) -> LogEnd | None:
-    """Return None if the file is missing or damaged, or belongs to another cluster than the given one."""
+    """Read log-end.json. Return None if the file is missing or damaged, or belongs to a cluster other than `cluster_id`.
+
+    If `cluster_id` is None, any cluster is accepted.
+    """
     try:
         file = file_system.open(f"{directory}/{LOG_END_NAME}")
     except FileNotFoundError:

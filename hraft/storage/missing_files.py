@@ -1,4 +1,7 @@
-"""Finds out whether a stopped node has lost files that it needs. Its start and `hraft log verify` both ask here."""
+"""Detects that log or snapshot files are missing from a data directory.
+
+The checks are used both by a starting node and by `hraft log verify`.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,10 @@ from hraft.storage.log_end import LogEnd
 
 
 def missing_beginning(path: str, log: FoundLog, covered_index: int, end: LogEnd | None) -> str:
-    """Describe a gap between the newest valid snapshot, at `covered_index`, and the log. Empty if there is none."""
+    """Return an error message if entries are missing between the newest valid snapshot and the start of the log.
+
+    `covered_index` is the index of the snapshot's last entry. Return an empty string if there is no gap.
+    """
     if log.reaches_index <= covered_index + 1:
         return ""
     gap = (
@@ -17,7 +23,7 @@ def missing_beginning(path: str, log: FoundLog, covered_index: int, end: LogEnd 
     )
     if end is not None and int(end.newest_snapshot[:20] or 0) > covered_index:
         return f"{gap}: {path}/snapshots/{end.newest_snapshot} is missing or damaged"
-    if not log.segments:  # The oldest one has no valid batch.
+    if not log.segments:  # The oldest segment file contains no valid batch, so there is no segment to name.
         return gap
     first = log.segments[0].name
     if end is not None and "" < end.oldest_segment < first:
@@ -26,9 +32,10 @@ def missing_beginning(path: str, log: FoundLog, covered_index: int, end: LogEnd 
 
 
 def missing_end(path: str, log: FoundLog, covered_index: int, end: LogEnd | None, committed: EntryId) -> str:
-    """Describe how the log is shorter than it once was. Empty if nothing shows that.
+    """Return an error message if the log is shorter than it once was, or an empty string if there is no sign of that.
 
-    `end` and `committed` are the notes of `log_end` and `commit_note`. A directory of an earlier release has only the second one.
+    The evidence comes from two files: `end` is the content of log-end.json, and `committed` is the entry in commit.json. A data
+    directory that an earlier release wrote has only commit.json.
     """
     if end is not None and end.batch > log.last_batch:
         found = f"ends with batch {log.last_batch}" if log.last_batch else "has no batch"

@@ -1,7 +1,7 @@
 """Snapshot files: their format, and the directory that contains them (docs/disk-format.md).
 
-A snapshot is written to a temporary file, which is fsynced and then renamed. Finally the directory is fsynced. So a file with
-a snapshot's name was complete when it was written. Disk errors raise StorageFailed or OSError.
+A snapshot is written to a temporary file, which is fsynced and then renamed. Finally the directory is fsynced. So a file gets its
+final name only when it is complete. Disk errors raise StorageFailed or OSError.
 """
 
 from __future__ import annotations
@@ -34,7 +34,8 @@ from hraft.storage.files import (
 )
 
 SNAPSHOTS_KEPT_COUNT = 2
-#: A snapshot is synced after every so many bytes, so that log writes do not wait for one large sync.
+#: While a snapshot file is written, it is synced each time that it has grown by this many bytes. One large sync at the end would
+#: stall the writes to the log.
 SNAPSHOT_SYNC_BYTES = 4 * 1024 * 1024
 
 
@@ -46,12 +47,12 @@ SNAPSHOT_SYNC_BYTES = 4 * 1024 * 1024
 FORMAT = 1
 
 _HEADER = re.compile(rb'\{"format":(\d{1,9}),"cluster_id":("(?:[^"\\\n]|\\[^\n])*"),("index":.*\})\n')
-#: Every format version starts with its number; the rest of the header may differ.
+#: Matches the header of any format version. Every header starts with the version number; the rest may differ.
 _ANY_HEADER = re.compile(rb'\{"format":(\d{1,9})[,}]')
 _FOOTER = re.compile(rb'\{"lines":(\d{1,19})(,"crc":"([0-9a-f]{8})"\}\n)')
 FOOTER_BYTES = 64
 _PART_BYTES = 256 * 1024
-#: An integer, because searching bytes for an integer is faster (see `hraft.raft.codec`).
+#: The newline byte as an integer, because `in` finds an integer in bytes faster than a byte string (see `hraft.raft.codec`).
 _LINE_END = ord("\n")
 
 #: `read(offset, length)` returns `length` bytes, or fewer at the end of the file.
@@ -176,7 +177,10 @@ def check_sums(layout: Layout, lines_count: int, checksum: int, name: str) -> No
 
 
 def _read_header_line(read: Read, size_bytes: int, name: str) -> bytes:
-    """Return the first line. The header contains a configuration, so it is at most as long as the largest entry."""
+    """Return the header, which is the first line of the file.
+
+    The header contains the cluster configuration, which must fit into a log entry. So at most `limits.ENTRY_BYTES` are read.
+    """
     line = b""
     limit = min(size_bytes, limits.ENTRY_BYTES)
     while len(line) < limit:
@@ -204,7 +208,8 @@ def _parts(read: Read, start: int, end: int) -> Iterator[bytes]:
 
 SNAPSHOT_NAME = re.compile(r"(\d{20})-(\d{20})\.jsonl")
 _TEMPORARY = re.compile(r".*\.(writing|receiving-\d+)")
-#: Number of received but not installed files to keep. Some are never installed, and would otherwise fill the disk.
+#: The maximum number of snapshot files to keep that were received from peers, but are not installed yet. Some received snapshots
+#: are never installed, and would fill the disk without this limit.
 RECEIVED_COUNT = 2
 
 
@@ -213,7 +218,11 @@ def snapshot_name(snapshot_id: EntryId) -> str:
 
 
 class FoundSnapshots(msgspec.Struct):
-    """The newest valid snapshot, and the names of newer but damaged files with a description of the damage."""
+    """The snapshots that were found at startup.
+
+    `newest` is the newest valid snapshot. `damaged` has the name and a description of the damage for each newer file that is
+    invalid.
+    """
 
     newest: Snapshot | None = None
     damaged: list[tuple[str, str]] = msgspec.field(default_factory=list)
@@ -236,11 +245,11 @@ class Snapshots:
         self._fail_stop = fail_stop
         self._pace = pace
         self._lock = RLock()
-        #: File names, oldest first. The lock protects this and the following attributes. It is also held while a file is opened
-        #: by name, because another thread may remove the file.
+        #: The names of the snapshot files, oldest first. `_lock` protects this attribute and those below it. `_lock` is also held
+        #: while a file is opened by name, because another thread could remove the file meanwhile.
         self._names: list[str] = []
         self._newest: Snapshot | None = None
-        #: Temporary names of complete files that were received from peers and are not installed yet.
+        #: The temporary file name of each snapshot that was completely received from a peer, but is not installed yet.
         self._received: dict[EntryId, str] = {}
         self._receiving_count = 0
 
@@ -276,7 +285,7 @@ class Snapshots:
             sync_directory(self._file_system, self._directory)
 
     def write(self, snapshot: Snapshot, lines: Iterable[bytes]) -> None:
-        """Write a snapshot of the local state machine durably. Do nothing if there is a newer one."""
+        """Write a snapshot of the local state machine durably. Do nothing if an existing snapshot is at least as new."""
         if self._newest is not None and snapshot.index <= self._newest.index:
             return
         name = snapshot_name(snapshot.id)
@@ -300,7 +309,10 @@ class Snapshots:
         self._publish(temporary, snapshot)
 
     def install(self, snapshot: Snapshot) -> None:
-        """Install a received snapshot durably. Do nothing if it is already installed: after StorageFull, the call is repeated."""
+        """Durably install a snapshot that was received from a peer.
+
+        Do nothing if the snapshot is already installed. That happens when the caller retries a save after StorageFull.
+        """
         with self._lock:
             temporary = self._received.get(snapshot.id)
             if temporary is None:
@@ -314,12 +326,14 @@ class Snapshots:
         """Remove old snapshots."""
         with self._lock:
             while len(self._names) > SNAPSHOTS_KEPT_COUNT:
-                with suppress(FileNotFoundError):  # No start needs it, so it does no harm if an operator has deleted it.
+                # An operator may have deleted the old snapshot already. That is harmless, because the node does not need it to
+                # restart.
+                with suppress(FileNotFoundError):
                     self._file_system.remove(self._path(self._names[0]))
                 del self._names[0]
 
     def check_files(self) -> None:
-        """Raise FileNotFoundError if the directory or the newest snapshot is gone, or if that has lost its end."""
+        """Raise FileNotFoundError if the snapshot directory is missing, or if the newest snapshot is missing or truncated."""
         self._file_system.listdir(self._directory)
         with self._lock:
             if self._newest is not None:
@@ -341,7 +355,9 @@ class Snapshots:
 
         with self._fail_stop:
             try:
-                file = wait_for_descriptor(opened)  # A node can apply nothing before it has read its snapshot.
+                # If file descriptors have run out, wait instead of failing. The node cannot apply any entry until it has read its
+                # snapshot.
+                file = wait_for_descriptor(opened)
             except FileNotFoundError as error:
                 raise LogCorrupted(f"{self._path(name)} does not exist") from error
         try:
@@ -366,7 +382,8 @@ class Snapshots:
         file = self._file_system.create(self._path(temporary))
 
         def verified() -> None:
-            # Otherwise the whole file would have to be sent again.
+            # If file descriptors have run out, wait instead of failing. After a failure, the peer would have to send the whole
+            # file again.
             wait_for_descriptor(lambda: self._verified(temporary, snapshot))
             self._keep_received(snapshot.id, temporary)
 
@@ -426,7 +443,10 @@ def verified(file_system: FileSystem, path: str, cluster_id: str | None, expecte
 
 
 class SnapshotFile:
-    """Reads the bytes of one snapshot, to send it to a peer. The file stays open, so it can be read even after it is removed."""
+    """Reads the bytes of one snapshot file, to send them to a peer.
+
+    The file is kept open, so it remains readable even if it is deleted during the transfer.
+    """
 
     def __init__(self, snapshot: Snapshot, file: File, fail_stop: FailStop) -> None:
         self.snapshot = snapshot
@@ -443,7 +463,10 @@ class SnapshotFile:
 
 
 class ReceivedSnapshot:
-    """Writes a snapshot that is received from a peer. `Storage.recover` ignores it until a Save has installed it."""
+    """Writes a snapshot that is being received from a peer to a temporary file.
+
+    `Storage.recover` ignores the snapshot until `Storage.save` has installed it.
+    """
 
     def __init__(
         self, snapshot: Snapshot, file: File, fail_stop: FailStop, verified: Callable[[], None], remove: Callable[[], None]
@@ -458,9 +481,9 @@ class ReceivedSnapshot:
         self._open = True
 
     def append(self, data: bytes) -> None:
-        """Append `data` to the file. Raises StorageFull if the disk is full; the same call may then be repeated."""
+        """Append `data` to the file. Raises StorageFull if the disk is full; the call may then be retried."""
         with self._fail_stop:
-            # `size_bytes` does not change if the write fails, so the next write overwrites what a failed one left.
+            # `size_bytes` does not change if the write fails, so a retry overwrites any partial data from the failed write.
             write_all(self._file, self.size_bytes, data)
             self.size_bytes += len(data)
             if self.size_bytes - self._synced_bytes >= SNAPSHOT_SYNC_BYTES:

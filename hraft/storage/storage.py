@@ -1,7 +1,8 @@
 """The storage of one node: its log and its snapshots.
 
-A snapshot is made durable before the log entries that it covers are removed. So after a crash, the log either continues the
-newest snapshot or is replaced by it. docs/disk-format.md describes the recovery in both cases.
+A snapshot is made durable before the log entries that it covers are removed. So there are two cases after a crash: either the log
+continues from the newest snapshot, or the snapshot replaces the whole log. docs/disk-format.md describes the recovery in both
+cases.
 """
 
 from __future__ import annotations
@@ -30,10 +31,12 @@ from hraft.storage.log_end import LogEnd, read_log_end, write_log_end
 from hraft.storage.missing_files import missing_beginning, missing_end
 from hraft.storage.snapshots import FoundSnapshots, ReceivedSnapshot, SnapshotFile, Snapshots, encode, snapshot_name
 
-#: A cluster that must not repeat the indexes and revisions of an earlier one continues at the present time in this unit. No
-#: cluster writes faster than this clock.
+#: Some new clusters, such as one restored from a backup, must not reuse the log indexes and revisions of an earlier cluster. They
+#: start counting at the current time, measured in units of this many nanoseconds. That number is high enough, because no cluster
+#: writes more than once per unit.
 INDEX_NANOSECONDS = 10_000
-#: A time in 2014, in that unit. Every clock that is set has passed it, and no cluster counts that far by itself.
+#: A time in 2014, in units of `INDEX_NANOSECONDS`. Every clock that has been set is past this time, and no cluster reaches so
+#: high an index just by writing entries.
 PAST_TIME_INDEX = 2**47
 
 
@@ -46,7 +49,10 @@ def begin_cluster(
     lines: Iterable[bytes],
     term: int = 1,
 ) -> None:
-    """Write the snapshot with which a new cluster begins, as after the entry at `index`. There must be no other data."""
+    """Write the initial snapshot of a new cluster, so that its log continues after `index`.
+
+    `lines` are the serialized state machine. The directory `path` must not contain any other data.
+    """
     storage = Storage(file_system, path, cluster_id)
     storage.recover()
     storage.write_snapshot(Snapshot(index, term, Configuration(voters, feature_level=FEATURE_LEVEL)), lines)
@@ -54,10 +60,13 @@ def begin_cluster(
 
 
 class Recovered(msgspec.Struct, frozen=True):
-    """The state read from storage at startup.
+    """The state that was read from storage at startup.
 
-    `entries` are contiguous and start after `base`. If there is a snapshot, `base.index <= snapshot.index`. `notes` are messages
-    for the node's log, for example about a torn tail that was removed. `committed` is the entry passed to `Storage.note_commit`.
+    `entries` are contiguous and start after the entry `base`. If there is a snapshot, `base.index <= snapshot.index`.
+
+    `notes` are messages for the operator that the node should log, for example that an incomplete last write was removed.
+
+    `committed` is the entry that was recorded with `Storage.note_commit` before the restart.
     """
 
     hard_state: HardState = HardState()
@@ -69,9 +78,12 @@ class Recovered(msgspec.Struct, frozen=True):
 
 
 class Storage:
-    """The storage of one node. All methods may block, so call them from worker threads: `save` and `compact` from one thread.
+    """The log and the snapshots of one node.
 
-    Methods raise StorageFull if nothing was changed and the same call may be repeated. After StorageFailed, it must not be.
+    All methods may block, so call them from worker threads. `save` and `compact` must be called from the same thread.
+
+    A method that raises StorageFull has changed nothing, and the call may be retried. A call that raises StorageFailed must not
+    be retried.
     """
 
     def __init__(
@@ -84,9 +96,11 @@ class Storage:
         pace: Callable[[Iterable[bytes]], Iterator[bytes]] = iter,
         start: int = 0,
     ) -> None:
-        """`pace` wraps the iterators over a snapshot's lines. It can slow them down to leave CPU time for other threads.
+        """Create the storage for the data directory `path`.
 
-        `start` is the result of `DataDirectory.count_start`.
+        `pace` wraps each iterator over a snapshot's lines. It can slow the iteration down to leave CPU time for other threads.
+
+        `start` is the node's start counter, as returned by `DataDirectory.count_start`.
         """
         self._start = start
         self._file_system = file_system
@@ -99,13 +113,14 @@ class Storage:
         self._fail_stop = FailStop(path, lambda: 0 if self._journal is None else self._journal.last_index)
         self._snapshots = Snapshots(file_system, f"{path}/snapshots", cluster_id, self._fail_stop, pace)
         self._journal: Journal | None = None
-        #: The segment that `log_end` names durably.
+        #: The name of the newest log segment as of the last time that log-end.json was synced.
         self._noted_segment = ""
 
     def recover(self) -> Recovered:
-        """Read the stored state and remove a torn tail durably. Call this once, before any other method.
+        """Read the stored state, and durably remove an incomplete last write (a torn tail) from the log.
 
-        Everything is verified before anything is changed. Raises LogCorrupted, FormatUnknown.
+        Call this once, before any other method. Everything is verified before anything is changed. Raises LogCorrupted,
+        FormatUnknown.
         """
         with self._fail_stop:
             snapshots = self._snapshots.recover()
@@ -116,14 +131,15 @@ class Storage:
             committed = read_commit_note(self._file_system, self._log_path)
             self._check_complete(log, snapshots, end, committed)
             notes = (*self._torn_notes(log), *self._covered_notes(log, covered_index), *self._damaged_notes(snapshots))
-            # Only now: `mv` would put a folder that was moved away into the new one.
+            # Create the subdirectories only after the checks have passed. If an operator has moved one of them away, a new empty
+            # one would be in the way: `mv` would move the original into it, instead of back to its old place.
             self._file_system.make_directory(self._log_path)
             self._file_system.make_directory(f"{self._path}/snapshots")
             sync_directory(self._file_system, self._path)
             repair(self._file_system, self._log_path, log)
             self._snapshots.set_aside(snapshots)
             journal = self._journal = Journal(self._file_system, self._log_path, log, self._segment_bytes, self._padding_bytes)
-            # Only what is durable may be noted or acknowledged.
+            # Sync the files that were found, because only durable data may be recorded in log-end.json or acknowledged to peers.
             journal.sync()
             sync_directory(self._file_system, f"{self._path}/snapshots")
             self._note_end(journal, is_durable=True)
@@ -135,9 +151,9 @@ class Storage:
             return msgspec.structs.replace(found, committed=committed)
 
     def save(self, save: Save) -> None:
-        """Write the hard state (the term and the vote), entries and truncation durably.
+        """Durably write the hard state (the term and the vote), a truncation of the log, and new entries.
 
-        `save.install` installs the snapshot of a completed ReceivedSnapshot.
+        If `save.install` is set, first install that snapshot. It must have been received completely through `receive_snapshot`.
         """
         journal = self._opened()
         with self._fail_stop:
@@ -151,9 +167,10 @@ class Storage:
             self._note_new_segment(journal)
 
     def check_files(self) -> None:
-        """Raise StorageFailed if a file was deleted, moved or replaced, so that a start would not find all that was saved.
+        """Raise StorageFailed if a file was deleted, moved or replaced, so that saved data would be missing after a restart.
 
-        This also records how far the log has reached. Call it from the thread of `save`.
+        This method also updates log-end.json, which records how far the log has reached. Call it from the thread that calls
+        `save`.
         """
         journal = self._opened()
         with self._fail_stop, unless_out_of_descriptors():
@@ -161,16 +178,18 @@ class Storage:
                 journal.check_files()
                 self._snapshots.check_files()
             except FileNotFoundError:
-                # If the path leads to a copy now, this tells the next start whether that is complete.
+                # The data directory may have been replaced with a copy. Record the real end of the log there, so that the next
+                # startup can detect whether the copy is complete.
                 with suppress(OSError):
                     self._note_end(journal, is_durable=True)
                 raise
             self._note_end(journal, is_durable=False)
 
     def note_commit(self, entry_id: EntryId) -> None:
-        """Record that this entry of the log is committed; `recover` returns it. The record may be lost in a crash.
+        """Record that the given log entry is committed, so that `recover` returns it. The record may be lost in a crash.
 
-        This runs several times a second, so of all files it checks only the segment that takes the writes.
+        This method runs several times a second, so it normally skips the full `check_files`. It only checks that the log segment
+        being written has not been moved or replaced.
         """
         journal = self._opened()
         if not journal.is_at_path():
@@ -180,7 +199,7 @@ class Storage:
             write_commit_note(self._file_system, self._log_path, entry_id)
 
     def compact(self, first_index: int) -> None:
-        """Remove entries below `first_index` and old snapshots. Some of the entries may be kept."""
+        """Remove old snapshots, and the log entries below `first_index`. Some of these entries may be kept."""
         journal = self._opened()
         newest = self._snapshots.newest
         with self._fail_stop:
@@ -227,7 +246,10 @@ class Storage:
     # --- the end of the log ----------------------------------------------------------------------
 
     def _note_new_segment(self, journal: Journal) -> None:
-        """Note a new segment durably before anything in it is acknowledged. Other batches are noted later, without a sync."""
+        """If the log has a new segment file, record it durably in log-end.json, before any write in it is acknowledged.
+
+        Further writes to the same segment are recorded later, and without a sync.
+        """
         if journal.last_segment != self._noted_segment:
             wait_for_descriptor(lambda: self._note_end(journal, is_durable=True))
 
@@ -238,8 +260,9 @@ class Storage:
         try:
             write_log_end(self._file_system, self._path, end, is_durable)
         except OSError as error:
-            # A log is valid without the note, so a node can start and delete keys on a full disk. But without both, a snapshot
-            # would look as if its log was deleted.
+            # Ignore a full disk, so that a node can still start and delete keys: the log is valid without log-end.json. The
+            # exception is a durable update for a log that is still empty. With neither log segments nor log-end.json, a directory
+            # with a snapshot would look as if its log had been deleted.
             if not is_full(error) or (is_durable and not end.batch):
                 raise
         else:
@@ -257,15 +280,17 @@ class Storage:
 
     def _match_log_to_snapshot(self, journal: Journal, log: FoundLog, newest: Snapshot, notes: tuple[str, ...]) -> Recovered:
         """Return the entries that follow the snapshot. If the log conflicts with the snapshot, remove the whole log durably."""
-        # If damage was skipped, the log may not contain the snapshot's last entry. Terms never decrease within a log, so if the
-        # first entry has a lower term than the snapshot, the log conflicts with it. Otherwise the leader that created the first
-        # entry already had the snapshot's last entry.
+        # First case: the log starts directly after the snapshot. It then lacks the snapshot's last entry, for example because
+        # damaged segments were skipped, so only the terms can show a conflict. Terms never decrease within a log, so a first
+        # entry with a lower term than the snapshot is a conflict. If its term is not lower, the leader that created the first
+        # entry already had the snapshot's last entry, and the log is valid.
         if log.first_index == newest.index + 1 and (not log.entries or log.entries[0].term >= newest.term):
             return Recovered(log.hard_state, newest, newest.id, log.entries, notes)
         if log.first_index <= newest.index < log.next_index and log.entry(newest.index).term == newest.term:
             return Recovered(log.hard_state, newest, log.entries[0].id, log.entries[1:], notes)
-        # The snapshot came from a leader of its term or a later one. This node cannot have voted in that term without having
-        # saved it, so a vote of None is correct.
+        # The log conflicts with the snapshot, so reset the log. If the saved term is lower than the snapshot's term, raise it,
+        # because the snapshot came from a leader of that term or a later one. It is safe to record no vote for the new term: if
+        # this node had voted in it, the node would have saved that term.
         hard_state = log.hard_state if log.hard_state.term >= newest.term else HardState(newest.term)
         journal.reset(hard_state, newest.index + 1)
         if log.entries:
