@@ -93,7 +93,10 @@ else:
         process.send_signal(signal.SIGCONT)
 
     def allow_reading_in_background() -> None:
-        """Let a read from the terminal fail while this is a background job, instead of suspending the process."""
+        """Make reads from the terminal fail while this process is a background job.
+
+        By default, such a read would suspend the process.
+        """
         signal.signal(signal.SIGTTIN, signal.SIG_IGN)
 
     def open_files_limit() -> int:
