@@ -1,8 +1,12 @@
-"""Worlds with real clients and the real HTTP API: `python -m hraft.simulation --clients`. They judge `hraft.client`.
+"""Simulation runs that test `hraft.client` against the real HTTP API: `python -m hraft.simulation --clients`.
 
-- `plan` is what a seed determines in advance, `world` the cluster with its surroundings, and `faults` what goes wrong.
-- `history` is what has really happened in the store. `truth` compares with it what programs are told.
-- `calm` says when the cluster worked for a client, and `progress` what the client had to achieve in that time.
-- `program` is one client with its checks, and `jobs` and `recipe_jobs` are what it does.
-- `marks` are the situations that a run must have met. `run` runs one world, and reduces one that fails.
+- `plan` derives the faults and the client jobs of a run from its seed.
+- `world` has the simulated cluster, `routes` the network between clients and nodes, and `faults` injects the faults.
+- `history` records what has really happened in the store. `truth` compares the results that clients receive with it.
+- `calm` records the periods in which the cluster was usable for a client. `progress` checks what the client must achieve in these
+  periods.
+- `program` is a simulated application with one client and its checks. `jobs`, `recipe_jobs`, `option_jobs` and `cache_job` have
+  the jobs that these applications run.
+- `marks` lists the coverage points: situations that the runs must reach.
+- `run` executes one run, and shrinks a failing run.
 """

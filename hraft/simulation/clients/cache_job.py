@@ -1,4 +1,4 @@
-"""Programs that start again and again with the cache of a mirror. All of them share its files."""
+"""A job that repeatedly starts a mirror with a cache file. All simulated applications share the same cache files."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class _Settings:
 
 
 async def cache(program: Program, random: Random) -> None:
-    """Start a mirror, look at it for a few seconds, and end it."""
+    """Start a mirror with a cache file, check its content for a few seconds, and close it."""
     client, world = program.client, program.world
     path = random.choice((_PLAIN, _TYPED))
     mirror = client.mirror(DATA, cache=path) if path == _PLAIN else client.mirror(DATA, model=_Settings, cache=path)
@@ -55,7 +55,10 @@ async def cache(program: Program, random: Random) -> None:
 
 
 def _shown(program: Program, mirror: Mirror | TypedMirror[_Settings], position: int) -> int:
-    """Return the first state from `position` on that the mirror shows."""
+    """Return the index of the first state in `History.states`, from `position` on, that equals the mirror's content.
+
+    It is a violation if there is no such state.
+    """
     if isinstance(mirror, Mirror):
         return program.world.truth.shown(_RULE, program.name, mirror.values(), position)
     shown = {COUNTERS + name.encode(): b"%d" % number for name, number in mirror.value.counter.items()}

@@ -1,7 +1,13 @@
-"""When the cluster has worked for a client.
+"""Records the healthy periods of a client: the periods in which the cluster was usable for it.
 
-For one client, it is *calm* while no fault begins, the leader keeps its term and a majority, a new connection to one of its
-listed endpoints would be served, and nothing is lossy, slow, frozen or forbidden. Other faults may go on.
+A healthy period (a "calm" in the names here) lasts while all of these conditions hold:
+
+- No new fault begins.
+- The leader keeps its term and a majority.
+- A new connection to at least one of the client's configured endpoints would be served.
+- The network is not lossy or slow, the application is not paused, and its user has all permissions.
+
+Other faults may continue during a healthy period.
 """
 
 from __future__ import annotations
@@ -10,53 +16,61 @@ from collections.abc import Callable, Sequence
 
 from hraft.simulation.clients.world import ClientWorld
 
-#: Faults after which a request or a watch may wait for a node in vain, until a timeout.
+#: The faults that can leave a request or a watch without any response until it times out.
 _SILENCING_KINDS = ("power", "pause", "partition", "cut", "silent_proxy", "forget")
 
 
 class Spans:
-    """The spans of time in which a situation has stayed the same."""
+    """Records the time spans during which a sampled value, the "situation", has stayed the same."""
 
     def __init__(self) -> None:
         self._spans: list[tuple[float, float]] = []
         self._situation: object = None
 
     def note(self, now_seconds: float, situation: object) -> None:
-        """Note the present situation. None belongs to no span."""
+        """Record a sample. An unchanged `situation` extends the current span, and a different one starts a new span.
+
+        None ends the current span without starting a new one.
+        """
         if situation is not None:
             self._spans.append((self._spans.pop()[0] if situation == self._situation else now_seconds, now_seconds))
         self._situation = situation
 
     def is_unbroken_since(self, begin_seconds: float) -> bool:
-        """Return whether the present span began before this time."""
+        """Return whether a span is in progress that began before `begin_seconds`."""
         return self._situation is not None and self._spans[-1][0] < begin_seconds
 
     def longest_seconds(self, begin_seconds: float, end_seconds: float) -> float:
-        """Return the length of the longest span between two times."""
+        """Return the length of the longest span, counting only the part between `begin_seconds` and `end_seconds`."""
         return max([0.0, *(min(end_seconds, last) - max(begin_seconds, first) for first, last in self._spans)])
 
 
 class Calm:
-    """The calms of one client. Call `observe` several times a second."""
+    """Records the healthy periods of one client, in which the cluster is usable for it.
+
+    Call `observe` several times a second. Each `Spans` attribute holds the periods for one definition of "healthy".
+    """
 
     def __init__(self, world: ClientWorld, name: str, hosts: Sequence[str], waits_in_vain: Callable[[], bool]) -> None:
-        """`waits_in_vain` returns whether the client waits for data on a connection that has died without notice."""
+        """`waits_in_vain` returns whether the client is waiting for data on a connection that was silently dropped."""
         self._waits_in_vain = waits_in_vain
         self._world = world
         self._name = name
         self._hosts = hosts
+        #: The periods in which the cluster is usable for this client, and no busy or overloaded node delays its responses.
         self.plain = Spans()
-        #: Calm, and the store is not full.
+        #: The periods in which the cluster is usable and the store is not at its quota.
         self.with_room = Spans()
-        #: Calm, except that responses may take seconds.
+        #: The periods in which the cluster is usable, including times of overload in which responses take seconds.
         self.or_overloaded = Spans()
-        #: Calm, and nothing is silent: each request gets a response or an error at once.
+        #: The periods in which the cluster is usable and nothing is unresponsive: each request gets a response or an error at
+        #: once.
         self.prompt = Spans()
-        #: The same, except that responses may take most of a second, and that an earlier fault may have left dead connections.
+        #: Like `prompt`, but responses may take most of a second, and an earlier fault may have left dead connections.
         self.prompt_or_busy = Spans()
 
     def observe(self) -> None:
-        """Note whether it is calm now."""
+        """Record whether the cluster is usable for this client now."""
         world, name, has = self._world, self._name, self._world.active.has
         is_hindered = any(map(has, ("lossy", "lost_responses", "slow"))) or any(
             has(kind, name) for kind in ("freeze", "read_only", "removed")
@@ -73,6 +87,6 @@ class Calm:
         self.prompt_or_busy.note(world.clock.now, None if has("overload") or is_silent else situation)
 
     def seconds_since(self, begin_seconds: float, spans: Spans | None = None) -> float:
-        """Return the length of the longest calm since a time, by default of a plain one."""
+        """Return the length of the longest healthy period since `begin_seconds`. `spans` defaults to `self.plain`."""
         self.observe()
         return (spans or self.plain).longest_seconds(begin_seconds, self._world.clock.now)

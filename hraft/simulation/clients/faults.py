@@ -1,24 +1,25 @@
-"""The faults of worlds with clients. Each lasts for the seconds that its plan says.
+"""The faults of the simulation runs that test the client. The `Plan` of a run sets the duration of each fault.
 
-kill, power      a node is down; without power, it refuses no connection and loses what is not on its disk
-pause            a node is stopped, as by SIGSTOP
-partition        a node is cut off from the others, but not from clients
-restore          a new cluster from a backup replaces the old one, sometimes without its last writes
+kill             a node's process is down
+power            a node has no power: it loses unsynced data, and connection attempts time out instead of being refused
+pause            a node is paused, as by SIGSTOP
+partition        a node is cut off from the other nodes, but not from clients
+restore          a new cluster, restored from a backup, replaces the old cluster; the backup may lack the last writes
 full_store       the store is at its quota
-rights           the user of a program may only read, or is removed
-old_release      the followers reject what hraft 0.2 does not know
-cut              no packet gets through between one program and one node
-stale_names      each name leads to the next node
-refusing_proxy   the proxy before a living node closes and refuses connections
-silent_proxy     it ignores them
-failing_proxy    it responds with 502 or 503 at once
-forget           all connections die without notice
-lossy            some requests and responses are lost with their connections
-lost_responses   most responses are, but requests arrive
+rights           the user of one application becomes read-only, or is removed
+old_release      the followers reject requests that hraft 0.2 does not support
+cut              no packet gets through between one application and one node
+stale_names      the host name of each node resolves to the next node
+refusing_proxy   the proxy in front of a running node closes its connections and refuses new ones
+silent_proxy     the proxy in front of a running node ignores all connections
+failing_proxy    the proxy in front of a running node responds with 502 or 503 at once
+forget           all connections are dropped, and neither end is notified
+lossy            some requests and responses are lost, together with their connections
+lost_responses   most responses are lost together with their connections, but requests arrive
 slow             each packet takes up to a second
 busy             each response takes 0.8 s
 overload         each response takes seconds
-freeze           a program is stopped
+freeze           one application is paused
 """
 
 from __future__ import annotations
@@ -35,13 +36,14 @@ from hraft.simulation.machine.network import links_between
 from hraft.simulation.machine.node import SimulatedNode
 from hraft.storage.storage import begin_cluster
 
-#: The age of a backup that lacks the last writes, and the longest time without a cluster.
+#: The age of the backup in a restore that loses the last writes.
 _BACKUP_AGE_SECONDS = 2.0
+#: The longest time for which the cluster is down during a restore.
 _RESTORE_SECONDS = 6.0
 
 
 class Faults:
-    """Inflicts faults on a world. `loops` are those of its programs, by name."""
+    """Injects faults into a simulation run. `loops` maps the name of each simulated application to its event loop."""
 
     def __init__(self, world: ClientWorld, loops: Mapping[str, EventLoop]) -> None:
         self._world = world
@@ -50,7 +52,7 @@ class Faults:
         self._restores_count = 0
 
     async def inflict(self, fault: Fault) -> None:
-        """Wait for the time of a fault, begin it, and end it."""
+        """Wait until the fault is due, start it, and end it after its duration."""
         world = self._world
         await asyncio.sleep(fault.at_seconds - world.clock.now)
         if fault.kind == "restore":

@@ -1,4 +1,7 @@
-"""What has really happened in the store: a replica that applies each command as soon as the first node does."""
+"""Records what has really happened in the store, as the reference for checking what clients see.
+
+`History` has its own replica of the store, and applies each command as soon as the first node applies it.
+"""
 
 from __future__ import annotations
 
@@ -12,14 +15,17 @@ from hraft.kv.store import KeyValueStore
 from hraft.simulation.machine.node import Observer, SimulatedNode
 from hraft.simulation.machine.process import VirtualClock
 
-#: The prefix of the keys that programs read, watch and mirror.
+#: The prefix of the keys that the simulated applications read, watch and mirror.
 DATA = b"data/"
-#: A restored cluster continues so many indexes and revisions ahead.
+#: A restored cluster skips this many log indexes and revisions beyond those of the old cluster.
 _RESTORE_GAP_COUNT = 1_000_000
 
 
 class State(NamedTuple):
-    """The keys with the prefix DATA from a revision on. `events` have led to it; a restore has none."""
+    """The records of all keys with the prefix `DATA`, as they are from `revision` until the next state.
+
+    `events` are the changes that produced this state. They are empty if a restore from a backup produced the state.
+    """
 
     revision: int
     at_seconds: float
@@ -28,13 +34,17 @@ class State(NamedTuple):
 
 
 class History(Observer):
-    """The present store, and all states of its data. They include those that a restore has undone."""
+    """A replica of the store, and the list of all states that the keys under `DATA` have had.
+
+    The list includes states that were later undone by restoring an older backup.
+    """
 
     def __init__(self, clock: VirtualClock) -> None:
         self.store = KeyValueStore()
         self.index = 0
         self.states = [State(0, 0.0, {}, ())]
-        #: When a restore has last undone commands. What a program has begun before that may have lost its ground.
+        #: The last time at which restoring an older backup undid commands. Leases, locks and other work that a client began
+        #: before this time may have been rolled back.
         self.undone_at_seconds = float("-inf")
         #: Called with the events of each command, after it was applied.
         self.listeners: list[Callable[[list[Event]], None]] = []
@@ -53,7 +63,7 @@ class History(Observer):
             listener([event for change in changes for event in change.events])
 
     def backup(self) -> tuple[int, list[bytes]]:
-        """Return the last index and the lines of a snapshot."""
+        """Return a backup for `restore`: the index of the last applied entry, and the lines of a snapshot."""
         return self.index, list(self.store.snapshot())
 
     def restore(self, index: int, lines: list[bytes]) -> None:
@@ -67,11 +77,11 @@ class History(Observer):
 
     @property
     def position(self) -> int:
-        """The place of the present state in `states`."""
+        """The index of the current state in `states`."""
         return len(self.states) - 1
 
     def queue(self, prefix: bytes) -> list[Record]:
-        """Return the records of a lock's queue, in the order of their arrival."""
+        """Return the records of the holders and waiters of the lock with this key prefix, oldest first."""
         records = (record for _, record in self.store.range(prefix, prefix_end(prefix)))
         return sorted(records, key=lambda record: record.create_revision)
 

@@ -1,4 +1,7 @@
-"""What programs do with keys, watches, mirrors and the cluster. Each job is ordinary asyncio code, and is repeated."""
+"""Jobs of the simulated applications that use keys, watches, mirrors and cluster operations.
+
+Each job is ordinary asyncio code, which an application (`Program`) runs repeatedly.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,7 @@ from hraft.simulation.machine.trace import Violation
 
 _READ_RULE = "a read shows a state of its time"
 _MIRROR_RULE = "a mirror only shows states that existed, in their order"
-#: The errors that faults explain. Any other one ends the world.
+#: The client errors that injected faults can cause. An unexpected error fails the simulation run.
 EXPECTED_ERRORS = (
     Unavailable,
     OutcomeUnknown,
@@ -48,7 +51,7 @@ _EXPECTED_CODES = ("bad_body", "lease_not_found")
 
 @contextmanager
 def tolerating(program: Program) -> Iterator[None]:
-    """End the block quietly after an error that faults or other programs explain."""
+    """Suppress the errors that injected faults or other simulated applications can cause in the `with` block."""
     try:
         yield
     except EXPECTED_ERRORS as error:
@@ -62,7 +65,10 @@ def tolerating(program: Program) -> Iterator[None]:
 
 @contextmanager
 def cancelled_after(program: Program, seconds: float | None) -> Iterator[None]:
-    """Cancel the block after this time, and end it quietly then. Python 3.10 has no `asyncio.timeout`."""
+    """Cancel the `with` block after `seconds`, and suppress the `CancelledError`. None means no timeout.
+
+    This replaces `asyncio.timeout`, which Python 3.10 lacks.
+    """
     task, is_due = asyncio.current_task(), False
 
     def cancel() -> None:
@@ -100,7 +106,7 @@ async def count(program: Program, random: Random) -> None:
 
 
 async def flood(program: Program, random: Random) -> None:
-    """Make many calls at once, which leaves many idle connections."""
+    """Make many concurrent calls, so that the client is left with many idle connections."""
 
     async def read() -> None:
         with tolerating(program):
@@ -111,7 +117,7 @@ async def flood(program: Program, random: Random) -> None:
 
 
 async def keys(program: Program, random: Random) -> None:
-    """Read keys in one of several ways, and change one."""
+    """Run one randomly chosen operation that reads or writes keys."""
     await random.choice((_read_all, _replace, _replace, _transact, _create_and_delete))(program, random)
 
 
@@ -133,7 +139,7 @@ async def _replace(program: Program, random: Random) -> None:
 
 
 async def _transact(program: Program, random: Random) -> None:
-    """Change two keys at once, so that a mirror can show half of a revision."""
+    """Change two keys in one transaction. This exposes a mirror that shows only part of a revision."""
     key, second = b"%s%d" % (VALUES, random.randrange(2)), program.world.truth.new_write(program.name)
     with program.write() as write, program.write(second):
         then: list[Operation] = [
@@ -166,7 +172,7 @@ def _following(program: Program, what: str, position: int) -> Iterator[Copy]:
 
 
 async def watch(program: Program, random: Random) -> None:
-    """Follow all changes of the data."""
+    """Watch all keys under `DATA`, and check each change against the recorded history of the store."""
     truth = program.world.truth
     with cancelled_after(program, random.choice((None, None, 0.01, 10.0))):
         page = await program.client.get_many(DATA, keys_only=True)
@@ -180,7 +186,7 @@ async def watch(program: Program, random: Random) -> None:
 
 
 async def mirror(program: Program, random: Random) -> None:
-    """Keep a copy of the data, and look at it after each change and from time to time."""
+    """Mirror the keys under `DATA` into a local copy, and check the copy after each change and once a second."""
     world = program.world
 
     def look(position: int = 0) -> None:
@@ -216,7 +222,7 @@ class _Settings:
 
 
 async def settings(program: Program, random: Random) -> None:
-    """Keep the counters in a model for a while."""
+    """Mirror the counters into a `_Settings` object for a while, and check that it shows only states that have existed."""
     world, position = program.world, program.world.history.position
     async with program.client.mirror(DATA, model=_Settings, start_timeout_seconds=20) as mirrored:
         for _ in range(random.randint(1, 20)):
@@ -241,11 +247,12 @@ async def _ask_one_node(program: Program, endpoint: str) -> None:
 
 
 async def operate(program: Program, random: Random) -> None:
-    """Do what operators do."""
+    """Make administrative calls: read the status, list members or leases, take a snapshot, or transfer the leadership."""
     client = program.client
     await random.choice((client.cluster, client.status, client.leases, lambda: client.snapshot(len)))()
     if random.random() < 0.3:
-        with suppress(Refused, BadResponse):  # Such a call is not repeated, so it has the error of that node or its proxy.
+        # A call to one specific node is not retried, so it raises any error that the node or its proxy returns.
+        with suppress(Refused, BadResponse):
             await _ask_one_node(program, random.choice(program.endpoints))
     if random.random() < 0.1:
         try:

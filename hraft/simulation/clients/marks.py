@@ -1,4 +1,4 @@
-"""Coverage marks of the worlds with clients: situations that a run should have met. None of them is an error."""
+"""The coverage points of the client simulation: situations that the runs should reach. None of them is an error."""
 
 from hraft.simulation.clients.jobs import EXPECTED_ERRORS
 from hraft.simulation.clients.plan import FAULT_KINDS, JOB_KINDS, WAYS
@@ -22,7 +22,7 @@ NAMES = (
     "a write in a batch was redirected",
     "the response to a batch was lost",
     "a node has refused a batch",
-    # Recipes.
+    # Leases, locks, elections and jobs.
     "a lease was lost",
     "a lock was lost",
     "a semaphore had all its holders",
@@ -32,7 +32,7 @@ NAMES = (
     "a job has ended while the store was full",
     "a broken lock has refused a write",
     "a wait has ended with its client",
-    # Copies.
+    # Watches and mirrors.
     "a hub has paused in the middle of a change",
     "a watch went on after a fault",
     "a restore has undone writes",

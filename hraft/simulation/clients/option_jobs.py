@@ -1,4 +1,4 @@
-"""Programs for the rarer methods and arguments of the client. Each knows the results that it must get."""
+"""Jobs that test the less common methods and arguments of the client. Each job checks the results that it gets."""
 
 from __future__ import annotations
 
@@ -21,14 +21,18 @@ from hraft.simulation.clients.truth import COUNTERS, GUARDED, VALUES
 from hraft.simulation.machine.trace import Violation
 
 _LEVELS: tuple[Level, ...] = ("linearizable", "lease", "stale")
-#: `close` has two seconds for its last calls.
+#: The time within which closing a client must end all its waits. `Client.close` allows two seconds for its final calls.
 _CLOSE_SECONDS = 2.5
-#: Steps without a wait can move the clock by microseconds. A packet takes longer than this.
+#: Events that are at most this far apart count as simultaneous. Callbacks that wait for nothing still advance the simulated clock
+#: by microseconds, whereas a network packet takes longer than this.
 _MOMENT_SECONDS = 0.0001
 
 
 def _expecting(program: Program, rule: str) -> Callable[[object, object], None]:
-    """Return a function that compares a result with the right one, until a restore undoes writes."""
+    """Return a function `expect(found, right)` that raises a `Violation` of `rule` if its arguments differ.
+
+    The function stops checking once a restore from an older backup has undone writes.
+    """
     began_at_seconds = program.now_seconds
 
     def expect(found: object, right: object) -> None:
@@ -51,7 +55,7 @@ def _contents(pairs: Iterable[KeyValue | None]) -> list[tuple[bytes, bytes]]:
 
 
 async def ranges(program: Program, random: Random) -> None:
-    """Read and watch parts of the data, at each level and at an earlier revision."""
+    """Read and watch ranges of keys, at each consistency level and at a past revision."""
     client, history, truth = program.client, program.world.history, program.world.truth
     rule = "a part of the data is that of its revision"
     expect, level, key, position = _expecting(program, rule), random.choice(_LEVELS), COUNTERS + b"0", history.position
@@ -92,7 +96,10 @@ async def ranges(program: Program, random: Random) -> None:
 
 
 async def operations(program: Program, random: Random) -> None:
-    """Change keys of its own with each option. A write that is repeated must have the result of its first execution."""
+    """Write keys that no other job uses, with each option of the write methods, and check the results.
+
+    A write that the client retries must return the result of its first execution.
+    """
     client, own, expect = program.client, _own_name(program), _expecting(program, "a write has the result of its options")
     a, b, c, d = (own + name for name in (b"a", b"b", b"c", b"d"))
     expect(await client.increment(a, 2, ttl_seconds=600), 2)
@@ -131,7 +138,10 @@ async def operations(program: Program, random: Random) -> None:
 
 
 async def break_locks(program: Program, random: Random) -> None:
-    """Take a lock, a leadership or a job from its holder, as `hraft lock --break` does. Then the holder writes."""
+    """Take a lock, an election leadership and a job lock away from their holder, as `hraft lock --break` does.
+
+    The former holder then tries to write, which must fail.
+    """
     for take_away in random.sample((_break_lock, _break_election, _break_job), 3):
         with tolerating(program):
             await take_away(program, random)
@@ -188,7 +198,10 @@ def _ways_to_write(holder: Lock | JobRun) -> _Ways:
 
 
 async def _write_and_break(program: Program, fence: Fence, ways: _Ways, random: Random) -> bool:
-    """Write in each way, delete the key of the fence, and write again. Return whether the holder is told of its loss."""
+    """Write with each function in `ways`, break the lock by deleting its key, and then try one more write.
+
+    Return whether the last write raised `LockLost`.
+    """
 
     async def write_in(way: Callable[[Put], Awaitable[object]]) -> None:
         with program.write() as write:
@@ -203,14 +216,14 @@ async def _write_and_break(program: Program, fence: Fence, ways: _Ways, random: 
     except LockLost:
         program.world.marks["a broken lock has refused a write"] += 1
         return True
-    return False  # A restore has brought the key back.
+    return False  # The write can succeed if a restore from a backup has brought the lock key back.
 
 
 # --- closing ----------------------------------------------------------------------------------------
 
 
 async def close(program: Program, random: Random) -> None:
-    """Close a second client while it waits for a lock, a job, changes and the results of writes."""
+    """Close an extra client while it is waiting for a lock, a job, watch events and write results. All waits must end."""
     has_session = random.random() < 0.7
     client, world, name = program.new_client(has_session=has_session), program.world, _own_name(program) + b"job"
     closed_at_seconds = float("inf")
@@ -241,13 +254,15 @@ async def close(program: Program, random: Random) -> None:
             except Closed:
                 world.marks["a wait has ended with its client"] += 1
             except EXPECTED_ERRORS as error:
-                # An acquisition that has failed before takes a moment to leave the queue, and keeps its error.
+                # After the close, only `Closed` is expected, with one exception. A lock acquisition that failed just before the
+                # close needs a moment to leave the lock's queue, and then raises its original error.
                 since_close_seconds = program.now_seconds - closed_at_seconds
                 if since_close_seconds > _MOMENT_SECONDS or (since_close_seconds >= 0 and is_calm()):
                     raise Violation("a closed client raises Closed", f"{program.name}: {error!r}") from error
 
     def is_calm() -> bool:
-        # Without a session, one lost response is enough for an error.
+        # A client without a session can fail even while the cluster is usable, because it cannot retry a write whose response was
+        # lost.
         return has_session and program.progress.is_prompt_since(began_at_seconds)
 
     async with program.client.lock(name + b"/once") as fence:
@@ -261,7 +276,8 @@ async def close(program: Program, random: Random) -> None:
                 await client.close()
                 await asyncio.gather(*tasks)
                 has_ended = True
-        # A program that was frozen finds all its timers due at once.
+        # Skip the check if the timeout fired late. In that case the application was paused by a fault, and all its timers fired
+        # at once when it resumed.
         if not has_ended and program.now_seconds < closed_at_seconds + _CLOSE_SECONDS + 1e-6:
             raise Violation("closing ends each wait", f"{program.name} has closed at {closed_at_seconds:.3f}")
         queue = world.history.queue(name + b"/once/")

@@ -1,4 +1,4 @@
-"""What a seed determines in advance: the nodes, how clients reach them, the faults and the jobs."""
+"""The plan of a simulation run, derived from its seed: the nodes, the client endpoints, the faults and the jobs."""
 
 from __future__ import annotations
 
@@ -7,23 +7,25 @@ from random import Random
 from typing import NamedTuple
 
 PROGRAMS_COUNT = 3
-#: Faults come in bursts. Progress is judged in the calm between them, and while those go on that leave a way to the cluster.
+#: The start times of the bursts of faults. The progress of clients is checked between the bursts, and also during faults that
+#: leave the cluster reachable.
 BURSTS_AT_SECONDS = (8, 22, 36)
 #: No job begins after this time.
 JOBS_SECONDS = 50.0
-#: `hraft.simulation.clients.faults` describes them.
+#: The kinds of faults. The docstring of `hraft.simulation.clients.faults` describes each kind.
 FAULT_KINDS = (
     *("kill", "power", "pause", "partition", "restore", "full_store", "rights", "old_release"),
     *("cut", "stale_names", "refusing_proxy", "silent_proxy", "forget", "lossy", "lost_responses", "slow", "overload", "freeze"),
     *("failing_proxy", "busy"),
 )
-#: Faults that leave a way to the cluster, which the client has to find. They are twice as common, and mostly last long.
+#: Faults during which the cluster is still reachable, if the client finds a working route. They are chosen twice as often as
+#: other faults, and usually last long.
 _DETOURS = ("stale_names", "refusing_proxy", "silent_proxy", "failing_proxy", "forget", "busy")
-#: Faults that matter most together.
+#: Pairs of faults that are injected together, because their combination is the interesting case.
 _PAIRS = (
-    # The first leaves an outcome unknown, and the second refuses the retry.
+    # A lost response leaves the outcome of a write unknown, and the second fault makes the cluster refuse the retry.
     *(("lost_responses", "old_release"), ("lost_responses", "rights"), ("lost_responses", "full_store")),
-    # The only quick responses are errors.
+    # The proxy's errors arrive quickly, while all responses from nodes are slow.
     ("failing_proxy", "busy"),
 )
 JOB_KINDS = (
@@ -47,14 +49,23 @@ JOB_KINDS = (
     "break_locks",
     "close",
 )
-#: Jobs that a world always has with these faults, because they would meet too rarely by chance.
+#: Maps a fault to a job that is added to each plan with this fault. By chance alone, the two would coincide too rarely.
 _JOB_FOR_FAULT = {"full_store": "once", "forget": "flood", "restore": "mirror"}
-#: The endpoints: all nodes; one node; a balancer that the nodes advertise; a balancer before nodes that clients cannot reach.
+#: The ways to configure the endpoints of the clients:
+#:
+#: - "all": the addresses of all nodes.
+#: - "one": the address of one node.
+#: - "balancer": a load balancer, whose address the nodes also advertise as their own.
+#: - "hidden": a load balancer in front of nodes that clients cannot reach directly.
 WAYS = ("all", "one", "balancer", "hidden")
 
 
 class Fault(NamedTuple):
-    """`node` is the number of a node, or None for the leader of that moment. Each kind uses `node`, `program`, or neither."""
+    """A planned fault, which starts at `at_seconds` and lasts for `seconds`.
+
+    `node` is the number of the affected node, or None for the node that is the leader when the fault starts. `program` is the
+    number of the affected application. Depending on `kind`, these two fields may be ignored.
+    """
 
     at_seconds: float
     kind: str
@@ -70,18 +81,19 @@ class Job(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """One world. Shrinking removes faults and jobs."""
+    """The description of one simulation run. `shrink` simplifies a failing plan by removing faults and jobs."""
 
     seed: int
     nodes_count: int
     way: str
     faults: tuple[Fault, ...]
     jobs: tuple[Job, ...]
-    #: What a request costs a node. Bursts then wait in a queue, but so briefly that the rules of progress still hold.
+    #: The time that a node needs to process one request. If it is not 0, bursts of requests are queued. The delays are so short
+    #: that the liveness checks in `progress.py` still apply.
     request_seconds: float = 0.0
 
     def command(self) -> str:
-        """Return the command line that runs this world, or that shrinks the world of its seed to it."""
+        """Return the command line that reproduces this run. For a shrunk plan, the command includes `--shrink`."""
         shrink = "" if self == draw_plan(self.seed) else " --shrink"
         return f"python -m hraft.simulation --clients --seed {self.seed}{shrink}"
 
@@ -93,7 +105,11 @@ class Plan:
 
 
 def draw_plan(seed: int) -> Plan:
-    """Draw a plan. It has some kinds of faults and jobs and not others, because one that comes with all others hides."""
+    """Return the random plan for a seed.
+
+    Each plan uses only some kinds of faults and jobs, because the effect of one kind would be masked if all the others were
+    active.
+    """
     chance = Random(f"{seed}/plan")
     nodes_count = chance.choice((1, 3, 3, 3, 3, 3, 5))
     groups = [("kill",), *chance.sample([*((kind,) for kind in FAULT_KINDS + _DETOURS), *_PAIRS], chance.randint(2, 4))]

@@ -1,4 +1,7 @@
-"""`Program`: one real client in its own event loop. Each of its calls is judged, also those inside locks, watches and mirrors."""
+"""`Program`: a simulated application with one real client in its own event loop.
+
+Every call of the client is checked, including the calls that locks, watches and mirrors make internally.
+"""
 
 from __future__ import annotations
 
@@ -25,14 +28,15 @@ from hraft.simulation.hosting.event_loop import EventLoop
 
 
 class Program:
-    """A client with random options, and the checks that its jobs use."""
+    """A simulated application: a client with random options, and the checks that the application's jobs use."""
 
     def __init__(self, world: ClientWorld, name: str) -> None:
         chance = world.stream(name)
         self.world = world
         self.name = name
         self.ttl_seconds = chance.choice((5, 10, 15))
-        #: Some programs begin late, so that their clients make the first calls in the middle of faults.
+        #: The delay before the first job. Some applications start late, so that their clients make their first calls during
+        #: faults.
         self.idle_seconds = chance.choice((0, 0, 0, chance.uniform(8, 24)))
         self._deadline_seconds = chance.choice((5, 5, 30))
         self._is_idempotent = chance.random() < 0.9
@@ -57,7 +61,7 @@ class Program:
         world.tell(f"{name} has {', '.join(hosts)}: deadline {self._deadline_seconds} s, ttl {self.ttl_seconds} s{sessions}")
 
     def new_client(self, has_session: bool) -> SimulatedClient:
-        """Return another client in this program. The progress of its calls is not judged."""
+        """Return an additional client for this application. The liveness checks in `Progress` do not cover its calls."""
         driver, credentials = _Driver(self.world, self.loop, self.name), Credentials.of_token(self.name)
         client = SimulatedClient(driver, self.endpoints, timeout_seconds=4, idempotent=has_session, credentials=credentials)
         client._caller.log.is_enabled = False
@@ -69,13 +73,19 @@ class Program:
 
     @contextmanager
     def write(self, write: Write | None = None) -> Iterator[Write]:
-        """Judge the one call in the block, which must write the number of the `Write` as the module `truth` says."""
+        """Check the outcome of the single write call in the `with` block.
+
+        The call must include the `number` of the yielded `Write`, so that its effect can be recognized in the store. The key
+        prefixes at the top of `truth.py` describe how.
+        """
         write, began_at_seconds = write or self.world.truth.new_write(self.name), self.now_seconds
         try:
             with self.world.truth.outcome_of(write):
                 yield write
         except (Unavailable, OutcomeUnknown) as error:
-            if self._is_idempotent:  # It may have waited for its session, without any request.
+            # `_judged_call` can miss this failure, because the write may have timed out while it waited for its session, without
+            # sending a request.
+            if self._is_idempotent:
                 self.progress.call_failed(f"write {write.number}", began_at_seconds, self._deadline_seconds, error, False)
             raise
         has, leader = self.world.active.has, self.world.leader()
@@ -86,7 +96,7 @@ class Program:
 
     @contextmanager
     def wanting(self, name: str, wanted: Contender) -> Iterator[None]:
-        """Judge each wait for a lock in the block."""
+        """Check that each wait for the lock `wanted` in the `with` block ends soon after the lock becomes available."""
 
         def has_turn() -> bool:
             if (acquisition := wanted.acquisition) is None or acquisition.lease is None or acquisition.fence is not None:
@@ -104,7 +114,7 @@ class Program:
             self.progress.waiters.remove(waiter)
 
     def hold(self, lease: Lease | LeaseKeeper, began_at_seconds: float, lock: str = "", limit: int = 1) -> None:
-        """Judge a lease that the client renews, and the lock that it holds with it."""
+        """Start checking a lease that the client keeps alive. `lock` names the lock that is held with the lease, if any."""
         what = f"the lock {lock!r}" if lock else "a lease"
 
         def lost() -> None:
@@ -124,7 +134,9 @@ class Program:
         try:
             response = await self._call(request, deadline, **options)
         except (Unavailable, OutcomeUnknown) as error:
-            # A lost response ends a write without a session, and a slow request has time for only two attempts.
+            # Three failures are allowed even while the cluster is usable. The call may have been abandoned, because its scope has
+            # ended. A write without a session cannot be retried after a lost response. A slow request has time for only two
+            # attempts.
             is_wanted = (options.get("scope") or self.client._scope).reason is None
             if is_wanted and (request.is_repeatable or isinstance(error, Unavailable)) and not request.is_slow:
                 self.progress.call_failed(call.what, call.began_at_seconds, given_seconds, error)
@@ -140,7 +152,10 @@ class Program:
         return response
 
     async def _counted_together(self, *arguments: Any) -> Response | None:
-        """Count an attempt in a batch for its call, because another task sends it."""
+        """Send an attempt as part of a batch, and add it to the request count of the current call.
+
+        `_Driver.send` cannot attribute the attempt to the call, because a different task sends the batch.
+        """
         call, marks = self._driver.calls[asyncio.current_task()], self.world.marks
         try:
             response = await self._together(*arguments)
@@ -157,11 +172,11 @@ class Program:
 
 
 class _Driver(SimulatedDriver):
-    """Counts the requests of each call, and tells them in the story."""
+    """A driver that counts the requests of each client call, and records each request in the run's event log."""
 
     def __init__(self, world: ClientWorld, loop: EventLoop, name: str) -> None:
         super().__init__(world.servers, loop, name)
-        #: The call in progress of each task.
+        #: The client call that each asyncio task is currently making.
         self.calls: dict[object, Call] = {}
         self._world = world
 
@@ -169,7 +184,7 @@ class _Driver(SimulatedDriver):
         self._world.tell(text)
 
     def waits_in_vain(self) -> bool:
-        """Return whether a response that has not ended has a connection that has died without notice."""
+        """Return whether the client is waiting for response data on a connection that was silently dropped."""
         connections = (stream._connection for stream in self._streams)
         return any(each.is_forgotten or each not in self._world.servers.connections for each in connections)
 
@@ -183,13 +198,14 @@ class _Driver(SimulatedDriver):
         scope: Ending = ENDLESS,
         patience: Patience | None = None,
     ) -> Any:
-        """Send a request, and note what became of it."""
+        """Send a request, and record its outcome in the current task's `Call` and in the coverage points."""
         call = self.calls.get(asyncio.current_task())
         if url.endswith("/v1/batch"):
             stream = await super().send(method, url, headers, body, timeout_seconds, scope, patience)
             self._world.marks["a node has refused a batch"] += stream.status == 404
             return stream
-        if call is None or url.endswith(("/livez", "/v1/cluster")):  # The client asks these on the side.
+        # The client sends health probes and member lookups alongside a call, so they do not count as attempts of the call.
+        if call is None or url.endswith(("/livez", "/v1/cluster")):
             return await super().send(method, url, headers, body, timeout_seconds, scope, patience)
         call.requests_count += 1
         try:

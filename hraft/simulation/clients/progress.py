@@ -1,16 +1,18 @@
-"""The checks of progress: while the cluster works for a client, its calls succeed, it gets and keeps locks, and copies follow.
+"""Liveness checks: while the cluster is usable, calls succeed, locks are acquired and kept, and watches catch up.
 
-It is judged in a calm (`calm.py`), in which some faults go on: faults that always heal would hide a client that is stuck.
+The checks apply during healthy periods, in which the cluster is usable for the client (see `calm.py`). Some faults continue
+during a healthy period, because a client that is stuck would go unnoticed if every fault ended soon.
 
-- A call with a deadline above 4 s does not fail if three quarters of it were one calm. That also holds if each response takes 0.8
-  s while no node is silent, and with a deadline of 30 s under overload. No such call ends early with `Unavailable` if all of it
-  was one calm. A write without a session may end with `OutcomeUnknown`.
-- No call, and no mark of a finished job, outlasts 20 s of calm.
-- No lease or lock is lost after a calm of two thirds of its ttl.
-- Watches and mirrors catch up within 45 s of calm.
-- A waiter for a lock, a semaphore, an election or a job gets it within 45 s of calm after its turn has come. While no node, proxy
-  or connection is silent, it has 2 s.
-- While all running nodes serve, but each response takes 1 to 3 s, a call sends at most seven requests.
+- A call with a deadline above 4 s does not fail if one healthy period covered three quarters of its deadline. This also holds if
+  each response takes 0.8 s, provided that no node is unresponsive. With a deadline of 30 s, it also holds under overload.
+- A call with a deadline above 4 s does not fail early with `Unavailable` if one healthy period covered the whole call.
+- As an exception, a write without a session may always fail with `OutcomeUnknown`.
+- A call needs at most 20 s of uninterrupted healthy time. So does writing the checkpoint of a finished `client.once` job.
+- No lease or lock is lost after a healthy period of two thirds of its ttl.
+- Watches and mirrors need at most 45 s of uninterrupted healthy time to catch up.
+- When a waiter's turn for a lock, a semaphore, an election or a job has come, the waiter needs at most 45 s of uninterrupted
+  healthy time to acquire it. The limit is 2 s while no node, proxy or connection is unresponsive.
+- While all running nodes serve requests, but each response takes 1 to 3 s, a call sends at most seven requests.
 """
 
 from __future__ import annotations
@@ -24,24 +26,29 @@ from hraft.simulation.clients.plan import FAULT_KINDS
 from hraft.simulation.clients.world import ClientWorld
 from hraft.simulation.machine.trace import Violation
 
-#: A call does not fail if this share of its deadline was one calm, unless the deadline is short.
+#: A call must not fail if the cluster was usable, without interruption, for this fraction of the call's deadline.
 CALM_SHARE = 0.75
+#: Calls with a deadline of at most this length are allowed to fail even if the cluster is usable.
 SHORT_DEADLINE_SECONDS = 4.0
-#: With this deadline, that also holds if responses take seconds.
+#: A call with a deadline of at least this length must succeed even if the nodes are overloaded and responses take seconds.
 LONG_DEADLINE_SECONDS = 30.0
-#: No call, and no mark of a finished job, outlasts so much calm.
+#: A call must end once the cluster has been usable for this long. The same limit applies to writing the checkpoint of a finished
+#: `client.once` job.
 CALL_SECONDS = 20.0
-#: A call sends no more requests than this to nodes that are only slow: five with growing timeouts, and two redirects.
+#: The most requests that one call may send to nodes that are slow but working: five attempts with growing timeouts, and two
+#: redirects.
 REQUESTS_COUNT = 7
-#: No watch and no mirror lacks a change after so much calm, and nobody waits for a lock that is free.
+#: Once the cluster has been usable for this long, watches and mirrors must have received a change, and a waiter must have
+#: acquired a free lock.
 CATCH_UP_SECONDS = 45.0
-#: The same for a waiter while nothing is silent. Holders leave within seconds, which would hide a lost wake-up.
+#: The time within which a waiter must acquire a free lock while no node, proxy or connection is unresponsive. The limit is short,
+#: because other holders release the lock within seconds, and that would hide a lost wake-up.
 WAKE_UP_SECONDS = 2.0
 
 
 @dataclass(eq=False, slots=True)
 class Call:
-    """A call in progress. `requests_count` counts its attempts that may have reached a node."""
+    """A client call in progress. `requests_count` counts the attempts of the call that may have reached a node."""
 
     what: str
     began_at_seconds: float
@@ -52,7 +59,7 @@ class Call:
 
 @dataclass(eq=False, slots=True)
 class Copy:
-    """A watch or a mirror. `position` is the place in the history of the last state that it has shown."""
+    """A watch or a mirror. `position` is the index in `History.states` of the last state that it has shown."""
 
     what: str
     position: int
@@ -60,7 +67,10 @@ class Copy:
 
 @dataclass(eq=False, slots=True)
 class Waiter:
-    """A task that wants a lock. `has_turn` returns whether it still waits although the store admits its key as a holder."""
+    """A task that is acquiring a lock.
+
+    `has_turn` returns True if the task is still waiting although, according to the store, it is already among the lock's holders.
+    """
 
     what: str
     began_at_seconds: float
@@ -69,20 +79,20 @@ class Waiter:
 
 
 class Progress:
-    """Judges one client. Call `observe` several times a second."""
+    """Checks that one client makes progress while the cluster is usable. Call `observe` several times a second."""
 
     def __init__(self, world: ClientWorld, name: str, calm: Calm) -> None:
         self.calls: list[Call] = []
         self.copies: list[Copy] = []
         self.waiters: list[Waiter] = []
-        #: When each job has succeeded that is not marked yet.
+        #: The finish times of the `client.once` jobs that have succeeded, but whose checkpoint is not yet written to the store.
         self.unmarked_since_seconds: list[float] = []
         self._world = world
         self._name = name
         self._calm = calm
 
     def observe(self) -> None:
-        """Check what has not ended."""
+        """Report a violation for each pending call, job checkpoint, watch, mirror or lock waiter that is overdue."""
         calm, now = self._calm, self._world.clock.now
         calm.observe()
         for call in self.calls:
@@ -111,34 +121,36 @@ class Progress:
             self._broken("a waiter gets a free lock in a calm", f"{waiter.what} is free since {since_seconds:.3f}")
 
     def is_prompt_since(self, begin_seconds: float) -> bool:
-        """Return whether all time since then was one calm, with no fault that delays or refuses a request."""
+        """Return whether the cluster has been usable ever since `begin_seconds`, with no fault delaying or refusing requests."""
         self._calm.observe()
         return self._calm.prompt.is_unbroken_since(begin_seconds) and not self._world.active.has_any(*FAULT_KINDS)
 
     def lagging(self) -> list[Copy]:
-        """Return the copies that do not show the present state."""
+        """Return the watches and mirrors that do not show the current state of the store."""
         states = self._world.history.states
         return [copy for copy in self.copies if states[copy.position].records != states[-1].records]
 
     def call_failed(
         self, what: str, began_at_seconds: float, given_seconds: float, error: Exception, is_single: bool = True
     ) -> None:
-        """A call has ended with Unavailable or OutcomeUnknown. `given_seconds` was its time until the deadline.
+        """Report a violation if a call has failed although the cluster was usable for long enough.
 
-        Without `is_single`, that time may have had to suffice for several calls, such as one that opens a session.
+        `error` is `Unavailable` or `OutcomeUnknown`. `given_seconds` is the time from the start of the call to its deadline. Pass
+        `is_single=False` if that time may have covered several calls, for example one that opens a session before a write.
         """
         calm = self._calm
         spans = calm.or_overloaded if given_seconds >= LONG_DEADLINE_SECONDS - 0.1 else calm.plain
         calm_seconds = calm.seconds_since(began_at_seconds, spans)
         if is_single:
             calm_seconds = max(calm_seconds, calm.seconds_since(began_at_seconds, calm.prompt_or_busy))
-        # A call that gives up early has had no time for a long calm.
+        # A call that fails long before its deadline is too short for the `CALM_SHARE` rule below. So a failure is also a
+        # violation if the cluster was usable during the whole call.
         is_all_calm = is_single and isinstance(error, Unavailable) and calm.plain.is_unbroken_since(began_at_seconds)
         if given_seconds > SHORT_DEADLINE_SECONDS and (is_all_calm or calm_seconds >= CALM_SHARE * given_seconds):
             self._broken("a call succeeds in a calm", f"{what} since {began_at_seconds:.3f}: {error!r}")
 
     def call_ended(self, call: Call) -> None:
-        """A call has ended in any way."""
+        """Check that a finished call, successful or not, has not sent too many requests to overloaded nodes."""
         world = self._world
         if not world.active.has("overload") or len(world.serving()) < len(world.up()):
             return
@@ -150,10 +162,13 @@ class Progress:
                 self._broken("retries do not multiply an overload", detail)
 
     def lease_lost(self, what: str, began_at_seconds: float, ttl_seconds: float) -> None:
-        """The client has reported the loss of a lease that it was asked for at `began_at_seconds`."""
+        """Report a violation if the client has lost a lease although the cluster was usable for long enough to renew it.
+
+        `began_at_seconds` is the time at which the lease was requested.
+        """
         if began_at_seconds <= self._world.history.undone_at_seconds:
             return
-        # That is the time which a renewal has.
+        # The client has two thirds of the ttl to complete a renewal.
         if self._calm.seconds_since(self._world.clock.now - ttl_seconds) >= ttl_seconds * 2 / 3:
             self._broken("a lease is kept in a calm", f"{what} with a ttl of {ttl_seconds:g} s")
 

@@ -1,4 +1,4 @@
-"""What programs do with leases, locks, elections and jobs that run once."""
+"""Jobs of the simulated applications that use leases, locks, elections and `client.once`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,8 @@ from hraft.simulation.machine.trace import Violation
 
 _PERIOD_SECONDS = 10
 _PATIENCES_SECONDS = (None, None, None, 0.02, 4.0)
-#: With a limit above four, a client joins a queue in another way.
+#: The number of holders of the "wide" semaphore. With more than four holders, the client uses different requests to join the
+#: semaphore's queue.
 _WIDE_LIMIT = 5
 _WIDE_TASKS_COUNT = 8
 
@@ -26,7 +27,7 @@ class _JobFailed(Exception):
 
 
 async def lease(program: Program, random: Random) -> None:
-    """Keep a key alive for a while."""
+    """Hold a lease for a while, usually with a key attached to it."""
     client, began_at_seconds = program.client, program.now_seconds
     with cancelled_after(program, random.choice(_PATIENCES_SECONDS)):
         if random.random() < 0.4:
@@ -58,7 +59,7 @@ async def _lease_without_block(program: Program, random: Random) -> None:
 async def lock(
     program: Program, random: Random, name: str = "lock", limit: int = 1, timeouts_seconds: Sequence[float | None] = (None, 0, 5)
 ) -> None:
-    """Hold a lock for a while, and write under it."""
+    """Hold a lock for a while, and make writes that are guarded by the lock."""
     began_at_seconds, timeout_seconds = program.now_seconds, random.choice(timeouts_seconds)
     wanted = program.client.lock(
         name, ttl_seconds=program.ttl_seconds, limit=limit, timeout_seconds=timeout_seconds, raise_if_lost=random.random() < 0.3
@@ -83,12 +84,15 @@ async def lock(
 
 
 async def semaphore(program: Program, random: Random) -> None:
-    """Hold a lock for two."""
+    """Hold a semaphore that admits two holders."""
     await lock(program, random, "semaphore", limit=2)
 
 
 async def wide_semaphore(program: Program, random: Random) -> None:
-    """Hold a lock for five, in more tasks than that. It is done once, because it takes many requests."""
+    """Let eight tasks compete for a semaphore that admits five holders.
+
+    The final sleep keeps this job from being repeated, because it sends many requests.
+    """
 
     async def take_part() -> None:
         await asyncio.sleep(random.uniform(0, 1))
@@ -108,7 +112,8 @@ def _is_holder(program: Program, queue: bytes, fence: Fence, limit: int, began_a
     history = program.world.history
 
     def is_holder() -> bool:
-        # An older backup brings back holders that have left. Then this one is behind them, and its key is all that it needs.
+        # Restoring an older backup brings back holders that had released the lock, and they are ahead of this holder in the
+        # queue. So after such a restore, only require that this holder's key is somewhere in the queue.
         places_count = limit if began_at_seconds > history.undone_at_seconds else None
         return fence.revision in [record.create_revision for record in history.queue(queue)[:places_count]]
 
@@ -116,7 +121,7 @@ def _is_holder(program: Program, queue: bytes, fence: Fence, limit: int, began_a
 
 
 async def elect(program: Program, random: Random) -> None:
-    """Lead for a while."""
+    """Campaign in the election, stay its leader for a while, and resign."""
     election, began_at_seconds = program.client.elect("election", ttl_seconds=program.ttl_seconds), program.now_seconds
     try:
         with cancelled_after(program, random.choice(_PATIENCES_SECONDS)), program.wanting("election", election._contender):
@@ -132,7 +137,7 @@ async def elect(program: Program, random: Random) -> None:
 
 
 async def observe(program: Program, random: Random) -> None:
-    """Follow who leads."""
+    """Observe the election, and check that each reported leader has really been its leader."""
     election, truth = program.client.elect("election"), program.world.truth
     if (leader := await election.leader()) is not None:
         truth.observed(program.name, leader.fence.revision, leader.value)
@@ -146,7 +151,7 @@ async def observe(program: Program, random: Random) -> None:
 
 
 async def once(program: Program, random: Random) -> None:
-    """Run the job of the present period, and try again after errors."""
+    """Run the `client.once` job of the current 10-second period, and retry after errors."""
     period = int(program.now_seconds // _PERIOD_SECONDS)
     while True:
         with tolerating(program), cancelled_after(program, random.choice(_PATIENCES_SECONDS)):
@@ -159,7 +164,8 @@ async def once(program: Program, random: Random) -> None:
 
 async def _run_job(program: Program, random: Random, period: int) -> None:
     world, began_at_seconds = program.world, program.now_seconds
-    # Each period has its own job, so its mark is a new key, which a full store refuses.
+    # Use a separate job name for each period. The checkpoint that records the job as done is then always a new key, which a store
+    # at its quota refuses.
     name, successes = f"job{period}", world.successes.setdefault(period, [])
     run = program.client.once(name, f"period-{period}", ttl_seconds=program.ttl_seconds)
     ended_at_seconds = None
@@ -181,7 +187,8 @@ async def _run_job(program: Program, random: Random, period: int) -> None:
                     return
                 held = run._job.contender.lease
                 program.hold(held, began_at_seconds, name)
-                # A mark that is under way has the fence of an earlier holder, so none can arrive while this one holds.
+                # The job's checkpoint must not exist while this client holds the lock. A checkpoint write that is still in flight
+                # cannot succeed now, because it carries the fencing token of an earlier holder.
                 if held.is_held and is_marked():
                     broken("a job that is marked does not run again")
                 await asyncio.sleep(random.uniform(0, 6))

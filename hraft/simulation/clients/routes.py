@@ -1,4 +1,4 @@
-"""The network between clients and nodes, with names, proxies, a balancer, and their faults."""
+"""The simulated network between clients and nodes, with host names, proxies, a load balancer, and their faults."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ _PROXY_RESPONSE = b"HTTP/1.1 %s\r\nServer: proxy\r\nContent-Type: text/html\r\nC
 
 
 class ActiveFaults:
-    """The faults that go on now. Each is a kind with what it affects, such as ("cut", "client0", "node1")."""
+    """The faults that are currently active.
+
+    Each fault is a tuple of its kind and what it affects, such as ("cut", "client0", "node1").
+    """
 
     def __init__(self) -> None:
         self._counts: Counter[tuple[str, ...]] = Counter()
@@ -25,7 +28,7 @@ class ActiveFaults:
         return self._counts.get(fault, 0) > 0
 
     def has_any(self, *kinds: str) -> bool:
-        """Return whether a fault of one of these kinds goes on, whatever it affects."""
+        """Return whether a fault of one of these kinds is active, for any node or client."""
         return any(count > 0 and fault[0] in kinds for fault, count in self._counts.items())
 
     def add(self, *fault: str) -> None:
@@ -36,14 +39,18 @@ class ActiveFaults:
 
 
 class FaultyRoutes(Routes):
-    """Each node has a proxy with its name. `serving` returns the nodes that the balancer regards as healthy."""
+    """The network between clients and nodes, under the faults in `active`.
+
+    Each node is behind a proxy whose host name is the node's id. `serving` returns the nodes that the load balancer regards as
+    healthy.
+    """
 
     def __init__(self, world: World, plan: Plan, active: ActiveFaults, serving: Callable[[], list[SimulatedNode]]) -> None:
         super().__init__(world)
         self._plan = plan
         self._active = active
         self._serving = serving
-        #: When the last response leaves that an overload has delayed. That can be after the end of the overload.
+        #: The time at which the last response that an overload has delayed is sent. This can be after the end of the overload.
         self.overloaded_until_seconds = 0.0
 
     def is_served(self, client: str, host: str) -> bool:
@@ -54,18 +61,22 @@ class FaultyRoutes(Routes):
         return not self.has_dead_proxy(host) and self._named(host) in usable
 
     def has_dead_proxy(self, host: str) -> bool:
-        """Return whether the proxy with this name passes no request on."""
+        """Return whether the proxy with this host name currently forwards no requests."""
         return any(self._active.has(kind, host) for kind in ("refusing_proxy", "silent_proxy", "failing_proxy"))
 
     def resolve(self, client: str, host: str) -> SimulatedNode | None:
-        """The balancer prefers healthy nodes. A name leads to the proxy of its node, or while it is stale, of the next one."""
+        """Return the node that a new connection to `host` reaches, or None if nothing responds.
+
+        The load balancer prefers healthy nodes. A node's host name leads to that node through its proxy. During the fault
+        "stale_names", the host name leads to the next node instead.
+        """
         if host == BALANCER:
             return self.random.choice(self._usable(client) or list(self.world.nodes.values()))
         if self._plan.way == "hidden":
             return None
         if self._active.has("refusing_proxy", host):
             raise NotSent("connection refused")
-        # A silent proxy accepts some connections, and ignores their bytes.
+        # An unresponsive proxy ignores half of the connection attempts. It accepts the rest, and `fate` drops their data.
         return None if self._active.has("silent_proxy", host) and self.random.random() < 0.5 else self._named(host)
 
     def delay_seconds(self, client: str, node: SimulatedNode) -> float:
@@ -85,7 +96,10 @@ class FaultyRoutes(Routes):
         return self._active.has("cut", client, node.node_id) or self._active.has("power", node.node_id)
 
     def fate(self, connection: Connection, is_response: bool) -> Fate:
-        """A dead proxy lets nothing through. Other faults lose bytes by chance."""
+        """Return what happens to data that is sent now.
+
+        An unresponsive or refusing proxy loses all data. The faults "lossy" and "lost_responses" lose data at random.
+        """
         active = self._active
         if active.has("silent_proxy", connection.host):
             return Fate.FORGET

@@ -1,4 +1,4 @@
-"""Run the world of a plan, and reduce a plan that fails."""
+"""Run the simulation that a `Plan` describes, and shrink a failing plan to a smaller one."""
 
 from __future__ import annotations
 
@@ -41,16 +41,17 @@ _JOBS: dict[str, Callable[[Program, Random], Awaitable[None]]] = {
     "close": option_jobs.close,
 }
 _OBSERVATION_INTERVAL_SECONDS = 0.2
-#: A world goes on while a copy lags, a call waits or a free lock is not taken, for long enough to judge them.
+#: The maximum length of a run. After `JOBS_SECONDS`, a run continues while a watch or mirror lags, a call is pending, or a free
+#: lock is not acquired. This limit leaves enough time to detect that one of them is stuck.
 _LONGEST_SECONDS = JOBS_SECONDS + CALL_SECONDS + CATCH_UP_SECONDS + 10
 _STORY_LINES_COUNT = 200
 
 
 def run(plan: Plan) -> WorldResult:
-    """Form a cluster, and run the jobs of a plan under its faults, until the first rule is broken."""
+    """Form a cluster, run the jobs of `plan` under its faults, and return the result. Stop at the first violation."""
     world = ClientWorld(plan)
     rule = detail = ""
-    # The result is taken before the loops are closed, which cancels the jobs.
+    # Build the result inside the `with` block, because leaving the block closes the event loops and cancels the jobs.
     with ExitStack() as loops:
         try:
             _play(world, loops)
@@ -109,7 +110,10 @@ async def _repeat(program: Program, kind: str) -> None:
 def shrink(
     failure: WorldResult, run: Callable[[Plan], WorldResult] = run, report: Callable[[WorldResult], None] = lambda result: None
 ) -> WorldResult:
-    """Remove each fault and each job without which the same rule is still broken. `report` gets each smaller failure."""
+    """Remove each fault and job that is not needed to violate the same rule, and return the smallest failing run.
+
+    `report` is called with each smaller failing run that is found.
+    """
     plan = failure.selection
     assert isinstance(plan, Plan)
     for part in _parts(plan):
@@ -122,7 +126,10 @@ def shrink(
 
 
 def _parts(plan: Plan) -> Iterator[object]:
-    """Yield the faults twice, because some are only needed by jobs that turn out to be superfluous."""
+    """Yield the faults and jobs that `shrink` tries to remove: the faults, then the jobs, then the faults again.
+
+    Some faults can only be removed after a job has been removed.
+    """
     yield from reversed(plan.faults)
     yield from reversed(plan.jobs)
     yield from reversed(plan.faults)

@@ -1,15 +1,18 @@
-"""The checks of truth: what a program is told agrees with the history of the store, under any fault.
+"""Safety checks: under any fault, the results that clients receive must agree with the real history of the store.
 
-- An acknowledged write is done. After `Refused`, `Unavailable` or `LockLost`, it never is. None is done twice.
-- A lease that a client holds exists. A lock has no surplus holder, and only holders write under it.
-- A job that is marked as done does not run again, and a finished one keeps its lock until it is marked.
-- A watch has no gap. Reads and mirrors only show states that existed, and never go back.
-- Ranges, earlier revisions and each option of a write have the right result. A holder whose lock was broken writes nothing, and
-  is told (`option_jobs.py`).
-- Closing a client ends all its waits. Without faults, it leaves no key in the queue of a lock.
-- Programs restart with the cache of a mirror, whose file they share. The file has the state of its revision, and never goes back.
+- An acknowledged write was applied. A write that raised `Refused`, `Unavailable` or `LockLost` is never applied. No write is
+  applied twice.
+- A lease that a client regards as held exists in the store. A lock has no more holders than its limit, and only holders can make
+  writes that the lock guards.
+- A `client.once` job does not run again after its checkpoint is written. A finished job keeps its lock until then.
+- A watch skips no change. Reads and mirrors show only states that have existed, and never go back to an older state.
+- Range reads, reads of past revisions, and all write options return the right results. A holder whose lock was broken cannot
+  write, and is notified of the loss (`option_jobs.py`).
+- Closing a client ends all its waits. Without faults, a closed client leaves no key in the queue of a lock.
+- Applications share the cache file of a mirror, and restart from it. The file contains the state of the store at the file's
+  revision, and this revision never decreases.
 
-A restore of an older backup undoes writes. Leases, locks and jobs from before it are not judged afterwards.
+Restoring an older backup undoes writes. Leases, locks and jobs that began before such a restore are not checked after it.
 """
 
 from __future__ import annotations
@@ -29,27 +32,31 @@ from hraft.kv.records import Record
 from hraft.simulation.clients.history import DATA, History
 from hraft.simulation.machine.trace import Violation
 
-#: Each write has a number, by which its effect is recognized. It is the amount of an increment of a key with this prefix,
+#: The prefix of counter keys. Each write has a unique number, by which the checks recognize its effect in the store. A write to a
+#: counter increments the counter by this number.
 COUNTERS = DATA + b"counter/"
-#: the value of a key with one of these,
+#: The prefix of keys whose value is the unique number of the write that set them.
 VALUES = DATA + b"value/"
+#: Like `VALUES`, but for writes that are guarded by a lock.
 GUARDED = b"guarded/"
-#: or the end of the name of a deleted key with this one.
+#: The prefix of keys that are created and then deleted. Each key ends with the unique number of the write that deletes it.
 DOOMED = DATA + b"doomed/"
-#: The queue of the election.
+#: The key prefix of the candidates in the election.
 CANDIDATES = b"election/leader-"
 
 
 @dataclass(slots=True)
 class Write:
-    """One write of a program."""
+    """One write of a simulated application, identified by its unique `number`."""
 
     number: int
     program: str
-    #: What the program was told; None while it does not know. Clear it if a result says that nothing was changed.
+    #: Whether the client has reported that the write was applied, or None while the outcome is unknown. The caller sets it to
+    #: False if the call succeeds but its result shows that nothing was changed.
     is_done: bool | None = None
+    #: How many times the store has applied the write.
     times_count: int = 0
-    #: For a write under a lock: whether its fence is among the holders in the store.
+    #: For a write that is guarded by a lock, a function that returns whether the writer holds the lock according to the store.
     holds: Callable[[], bool] | None = None
 
 
@@ -57,13 +64,13 @@ class Write:
 class _Claim:
     program: str
     lease: Lease | LeaseKeeper
-    #: The name of the lock that it holds; empty for a plain lease.
+    #: The name of the lock that is held with this lease, or "" for a plain lease.
     lock: str
     began_at_seconds: float
 
 
 class Truth:
-    """Gets what programs are told. Each broken rule is passed to `report`."""
+    """The test oracle: compares the results that clients receive with `history`, and passes each violation to `report`."""
 
     def __init__(self, history: History, report: Callable[[Violation], None]) -> None:
         self.acknowledged_count = 0
@@ -71,9 +78,9 @@ class Truth:
         self._report = report
         self._writes: dict[int, Write] = {}
         self._claims: list[_Claim] = []
-        #: The fence and the value of each leader that the election has had.
+        #: The fencing token (a revision) and the value of each leader that the election has had.
         self._incumbents: set[tuple[int, bytes]] = set()
-        #: The revision in each file of a mirror.
+        #: The revision stored in each mirror cache file, by path.
         self._cached_revisions: dict[str, int] = {}
         history.listeners.append(self._applied)
 
@@ -86,7 +93,7 @@ class Truth:
 
     @contextmanager
     def outcome_of(self, write: Write) -> Iterator[None]:
-        """Judge how the block with the call of a write ends."""
+        """Wrap the client call that makes `write`, and check that the call's outcome agrees with what the store has applied."""
         try:
             yield
         except (Refused, Unavailable, LockLost, Closed) as error:
@@ -122,7 +129,11 @@ class Truth:
     # --- leases and locks ------------------------------------------------------------------------
 
     def claim(self, program: str, lease: Lease | LeaseKeeper, began_at_seconds: float, lock: str = "", limit: int = 1) -> None:
-        """A program believes that it has a lease, and perhaps a lock with it, for as long as the lease says so."""
+        """Record that an application regards `lease` as held for as long as `lease.is_held` is true.
+
+        If `lock` is not empty, the application also holds the lock with this name. Report a violation if that lock now has more
+        than `limit` holders.
+        """
         self._claims.append(_Claim(program, lease, lock, began_at_seconds))
         holders = [claim.program for claim in self._standing_claims() if claim.lock == lock]
         if lock and len(holders) > limit:
@@ -133,14 +144,18 @@ class Truth:
         return [claim for claim in self._claims if claim.lease.is_held]
 
     def observed(self, program: str, fence_revision: int, value: bytes) -> None:
-        """A program was told who leads the election."""
+        """Check that an election leader that an application has observed has really been the leader at some time."""
         if (fence_revision, value) not in self._incumbents:
             self._report(Violation("an observed leader has led", f"{program} sees {value!r} with the fence {fence_revision}"))
 
     # --- reads, watches and mirrors --------------------------------------------------------------
 
     def shown(self, rule: str, program: str, pairs: Iterable[KeyValue], position: int, prefix: bytes = DATA) -> int:
-        """A program sees all keys with a prefix. Return the first state from `position` on that has had them."""
+        """Check that `pairs`, which an application has read as all keys under `prefix`, match a real state of the store.
+
+        Return the index of the first matching state in `History.states`, from `position` on. If no state matches, report a
+        violation of `rule` and return `position`.
+        """
         records = {pair.key: _record_of(pair) for pair in pairs}
         for place in range(position, len(self._history.states)):
             state = self._history.states[place].records
@@ -150,11 +165,15 @@ class Truth:
         return position
 
     def position_at(self, revision: int) -> int:
-        """Return the place of the state that the data had at a revision."""
+        """Return the index in `History.states` of the state that was current at `revision`."""
         return bisect_right(self._history.states, revision, key=lambda state: state.revision) - 1
 
     def cached(self, path: str, content: bytes) -> None:
-        """A mirror has replaced its file. Here a restored cluster always has higher revisions than the old one."""
+        """Check the `content` that a mirror has just written to its cache file.
+
+        The file's revision must never decrease. That also holds across a restore, because in this simulation a restored cluster
+        always has higher revisions than the old cluster.
+        """
         header, lines = cache_format.split(content, DATA)
         records = {pair.key: _record_of(pair) for pair in cache_format.decode_pairs(lines)}
         if records != self._history.states[self.position_at(header.revision)].records:
@@ -164,11 +183,11 @@ class Truth:
         self._cached_revisions[path] = header.revision
 
     def cached_position(self, path: str) -> int:
-        """Return the place of the state in the file of a mirror."""
+        """Return the index in `History.states` of the state that the mirror cache file at `path` contains."""
         return self.position_at(self._cached_revisions.get(path, 0))
 
     def watched(self, program: str, change: Change, position: int) -> None:
-        """A watch that has delivered the state at `position` delivers a change."""
+        """Check that a watch delivers the next change. `position` is the index in `History.states` of its previous state."""
         events = [(event.key, event.record and _record_of(event.record)) for event in change.events]
         following = self._history.states[position + 1 : position + 2]
         if [(change.revision, events)] != [(each.revision, [(e.key, e.record) for e in each.events]) for each in following]:

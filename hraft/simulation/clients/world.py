@@ -1,4 +1,4 @@
-"""`ClientWorld`: a cluster that serves HTTP, with logins and a quota, and everything that its programs share."""
+"""`ClientWorld`: a simulated cluster that serves HTTP with authentication and a quota, for testing the real client."""
 
 from __future__ import annotations
 
@@ -36,17 +36,21 @@ from hraft.web.guard import Guard, Hosts
 from hraft.web.permissions import Permission
 from hraft.web.store.watch import WatchApi
 
-#: Each is also the name of the program's user, and its token.
+#: The names of the simulated applications. Each application also uses its name as its user name and as its token.
 PROGRAM_NAMES = tuple(f"client{number}" for number in range(PROGRAMS_COUNT))
-#: As long as the part of an id that a restore keeps.
+#: The id of the first cluster, and the prefix of the ids of restored clusters. It has the same length as the prefix that a real
+#: restore keeps from the old cluster id.
 CLUSTER_FAMILY = "simulated-family"
-#: In this share of the worlds, hubs pause after each step.
+#: The fraction of simulation runs in which each node's watch hub, which sends changes to watchers, pauses after each step.
 _SLOW_HUBS_SHARE = 0.5
 _QUOTA_BYTES = 1024 * 1024
 
 
 class ClientWorld(World, Observer):
-    """The world of a plan. Its nodes and disks are tame, because other worlds judge them."""
+    """The simulated cluster for one `Plan`, and the state that all simulated applications of the run share.
+
+    The nodes and disks get undemanding settings, because the runs in `hraft.simulation.nodes` test them.
+    """
 
     def __init__(self, plan: Plan) -> None:
         chance = Random(f"{plan.seed}/settings")
@@ -54,7 +58,8 @@ class ClientWorld(World, Observer):
             plan.seed,
             kinds=(),
             nodes_count=plan.nodes_count,
-            timing=chance.choice((Timing(0.15, 1, 4), Timing(0.3, 1, 5))),  # Long ticks, because they cost most of the time.
+            # The tick intervals are long, because simulating ticks takes most of the real time of a run.
+            timing=chance.choice((Timing(0.15, 1, 4), Timing(0.3, 1, 5))),
             store_limits=StoreLimits(history_events_count=chance.choice((20, 50_000))),
             snapshot_policy=SnapshotPolicy(entries_count=100, kept_entries_count=20),
             core_settings={},
@@ -67,14 +72,15 @@ class ClientWorld(World, Observer):
         self.cluster_id = CLUSTER_FAMILY
         self.quota = Quota(_QUOTA_BYTES, self._size_bytes, most_growth_bytes, lambda store, line: may_grow(store.inner, line))
         self.active = ActiveFaults()
-        #: Increases whenever a fault changes the situation abruptly. That ends each calm.
+        #: Incremented whenever a fault changes the situation abruptly. Each increment ends the current healthy period of every
+        #: client (see `Calm`).
         self.disturbances_count = 0
         self.marks: Counter[str] = Counter()
-        #: The events that concern clients, without the messages between nodes.
+        #: The event log for failure reports. It has the events that concern clients, but not the messages between nodes.
         self.story: list[str] = []
         self.history = History(self.clock)
         self.truth = Truth(self.history, self.report)
-        #: For each period, when the runs of its job began that have succeeded.
+        #: The successful runs of the `client.once` jobs: for each period number, the times at which the job's work finished.
         self.successes: dict[int, list[float]] = {}
         self.routes = FaultyRoutes(self, plan, self.active, self.serving)
         self.servers = Servers(self.routes, self._api_options)
@@ -85,12 +91,12 @@ class ClientWorld(World, Observer):
         self.observers += [self.history, self]
 
     def tell(self, text: str) -> None:
-        """Record an event for the story."""
+        """Record an event in the trace, and in `story`, the event log for failure reports."""
         self.trace.record("%s", text)
         self.story.append(f"{self.clock.now:9.3f}  {text}")
 
     def report_error(self, error: BaseException) -> None:
-        """Report an exception that has ended a task of a program or of its client."""
+        """Report an exception that has ended a task of a simulated application or of its client, which fails the run."""
         self.report(error if isinstance(error, Violation) else Violation("unhandled exception", "".join(format_exception(error))))
 
     def add_node(self) -> SimulatedNode:
@@ -103,7 +109,10 @@ class ClientWorld(World, Observer):
         self.tell(f"{node.node_id} leads")
 
     def serving(self) -> list[SimulatedNode]:
-        """Return the leader and the nodes that follow it, if they are a majority."""
+        """Return the nodes that can serve requests: the leader and its connected, unpaused followers.
+
+        Return an empty list if there is no leader, or if these nodes are not a majority.
+        """
         leader = self.leader()
         if leader is None:
             return []
@@ -112,7 +121,7 @@ class ClientWorld(World, Observer):
         return near if 2 * len(near) > len(self.nodes) else []
 
     def reload_users(self) -> None:
-        """Let all nodes read their user files again."""
+        """Update the users on all nodes, as if the nodes had reloaded their user files."""
         for logins in self._logins.values():
             logins.replace(self._users())
 
@@ -141,7 +150,10 @@ class ClientWorld(World, Observer):
 
 
 class _Guard(Guard):
-    """While `is_old` returns true, the node rejects batches, and a time to live in a transaction, as hraft 0.2 does."""
+    """A request guard that imitates hraft 0.2 while `is_old()` is true.
+
+    It then rejects batch requests, and transactions that contain a time to live.
+    """
 
     def __init__(self, logins: Logins, is_old: partial[bool]) -> None:
         super().__init__(Hosts(has_users=True), logins)

@@ -1,5 +1,5 @@
-"""Runs asyncio programs in a world.
+"""Runs asyncio programs inside a simulation.
 
 `event_loop`, `connections` and `client_driver` connect the real client to the real HTTP API. `program_loop` and `programs` run
-the programs of users.
+the coroutines that users pass to `Cluster.run`.
 """

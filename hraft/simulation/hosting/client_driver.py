@@ -1,4 +1,4 @@
-"""The real client in a simulated world: its I/O runs on an `EventLoop`, over the connections of `Servers`."""
+"""Runs the real client in a simulation. Its I/O uses a simulated `EventLoop` and the in-memory connections of `Servers`."""
 
 from __future__ import annotations
 
@@ -36,13 +36,13 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
 T = TypeVar("T")
-#: What the wall clock shows when a world begins.
+#: The Unix time of the simulated wall clock at the start of a simulation run.
 _EPOCH_SECONDS = 1_800_000_000
 _THREAD_SECONDS = 0.02
 
 
 class SimulatedClient(Client):
-    """A client that takes nothing from the real process: no environment variable, no wall clock and no process id."""
+    """A client that does not depend on the real process: it reads no environment variables, wall clock or process id."""
 
     def __init__(self, driver: SimulatedDriver, endpoints: str | Iterable[str], **options: Unpack[ClientOptions]) -> None:
         super().__init__(driver, endpoints, **options)
@@ -56,7 +56,7 @@ class SimulatedClient(Client):
 
 
 class _Disk:
-    """See `hraft.client.drivers.interface.Disk`. No real file is touched."""
+    """An in-memory implementation of `hraft.client.drivers.interface.Disk`. It touches no real file."""
 
     def __init__(self, servers: Servers) -> None:
         self._servers, self._files = servers, servers.client_files
@@ -82,7 +82,7 @@ class SimulatedDriver:
         self._chance = servers.world.stream(f"driver/{name}")
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._streams: dict[_Stream, None] = {}
-        #: The idle connections to each address, and since when they are idle.
+        #: The idle connections to each address, each with the time at which it became idle.
         self._pools: dict[str, deque[tuple[Connection, float]]] = defaultdict(deque)
 
     def seconds(self) -> float:
@@ -180,13 +180,13 @@ class SimulatedDriver:
             self.close_connections()
 
     def close_connections(self) -> None:
-        """Close all connections, also those with a response that has not ended."""
+        """Close all connections, including those that are still receiving a response."""
         for stream in list(self._streams):
             stream.close()
         self.close_idle_connections()
 
     def tell(self, text: str) -> None:
-        """Record how a request has ended."""
+        """Record the outcome of a request in the simulation's trace."""
         self._servers.world.trace.record("%s", text)
 
     def _idle_connection(self, address: str) -> Connection | None:
@@ -200,7 +200,8 @@ class SimulatedDriver:
 
     async def _connect(self, address: str, timeout_seconds: float, ended: _Latch) -> Connection:
         routes, host = self._servers.routes, address.partition(":")[0]
-        # Less than the whole timeout, to tell an unreachable node from one that does not respond.
+        # Connecting gets less than the whole request timeout, so that the client can distinguish an unreachable node from a node
+        # that accepts the connection but does not respond.
         deadline = self.seconds() + min(CONNECT_TIMEOUT_SECONDS, 0.9 * timeout_seconds)
         node = routes.resolve(self.name, host)
         if node is not None:
@@ -229,7 +230,7 @@ def _check_running(loop: EventLoop) -> None:
 
 
 class _Latch:
-    """See `hraft.client.drivers.interface.Latch`. Those who wait continue in the order in which they began."""
+    """Implements `hraft.client.drivers.interface.Latch`. Waiting tasks resume in the order in which they began to wait."""
 
     def __init__(self, loop: EventLoop) -> None:
         self._loop = loop
@@ -264,7 +265,10 @@ def _wake(future: asyncio.Future[Any]) -> None:
 
 
 class _Stream:
-    """The response to one request; see `hraft.client.drivers.interface.ResponseStream`. `release` is called once, at its end."""
+    """The response to one request; see `hraft.client.drivers.interface.ResponseStream`.
+
+    `release` is called once, when the response is complete or its connection is closed.
+    """
 
     def __init__(self, loop: EventLoop, connection: Connection, release: Callable[[_Stream, Connection], None]) -> None:
         self.status = 0

@@ -1,6 +1,6 @@
-"""The HTTP side of a world: each node serves its real API, and real bytes travel on connections in memory.
+"""HTTP in a simulation: each node serves its real API, and real HTTP bytes travel over in-memory connections.
 
-`Routes` decides what happens between clients and nodes. Worlds with faults override its methods.
+`Routes` models the network between clients and nodes. Simulations override its methods to inject faults.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from hraft.simulation.machine.world import World
 from hraft.web.startup import StartupApi
 from hraft.web.tree import node_api
 
-#: TCP sends a packet again after this time.
+#: The simulated TCP retransmits a lost packet after this time.
 RETRANSMISSION_SECONDS = 0.2
 
 
@@ -29,41 +29,45 @@ class Fate(Enum):
     """What happens to bytes that are sent."""
 
     ARRIVE = "arrive"
-    #: They are lost with their connection, and both ends learn that.
+    #: The bytes are lost and the connection is reset. Both ends are notified.
     RESET = "reset"
-    #: They are lost, like all later ones of their connection, and no end learns that.
+    #: The bytes are lost, and so are all later bytes on the connection. Neither end is notified.
     FORGET = "forget"
 
 
 class Routes:
-    """The network between clients and nodes, without faults. `client` is the name of a client's driver."""
+    """A fault-free network between clients and nodes. In its methods, `client` is the name of the client's driver."""
 
     def __init__(self, world: World) -> None:
         self.world = world
         self.random = world.stream("routes")
 
     def resolve(self, client: str, host: str) -> SimulatedNode | None:
-        """Return where a new connection to a host leads; None if nothing responds. Raises NotSent if it fails at once."""
+        """Return the node that a new connection to `host` reaches, or None if nothing responds.
+
+        Raise `NotSent` if the connection attempt fails at once.
+        """
         if host not in self.world.nodes:
             raise NotSent(UNKNOWN_HOST)
         return self.world.nodes[host]
 
     def delay_seconds(self, client: str, node: SimulatedNode) -> float:
-        """Return how long a packet takes that is sent now, in either direction."""
+        """Return the network latency for a packet that is sent now, in either direction."""
         return self.random.uniform(0.0002, 0.003)
 
     def work_seconds(self, node: SimulatedNode) -> float:
-        """Return by how much a node that is too busy delays the bytes that it sends now."""
+        """Return the extra delay of the bytes that `node` sends now, which simulates a busy node."""
         return 0.0
 
     def request_seconds(self, node: SimulatedNode) -> float:
-        """Return how much of its time a node needs for a request now. Other requests and new connections wait meanwhile."""
+        """Return how long `node` currently takes to process one request. Other requests and new connections wait meanwhile."""
         return 0.0
 
     def is_cut(self, client: str, node: SimulatedNode) -> bool:
-        """Return whether no packet gets through now. TCP repeats them, so they arrive after the cut.
+        """Return whether all packets between `client` and `node` are currently dropped.
 
-        A node that crashes behind a cut does not close its connections, like a machine that loses power.
+        TCP retransmits the packets, so they arrive when the link works again. If the node crashes while the link is cut, the
+        client does not see its connections close, as if the node's machine had lost power.
         """
         return False
 
@@ -72,14 +76,15 @@ class Routes:
         return Fate.ARRIVE
 
     def proxy_response(self, connection: Connection) -> bytes | None:
-        """Return the response of a proxy that does not pass on the request that is sent now."""
+        """Return a proxy's own response to the request that is being sent, or None if the request is passed on to the node."""
         return None
 
 
 class Servers(Observer):
-    """The HTTP servers of all nodes of a world, also of those that start later, and the connections to them.
+    """The HTTP servers of all simulated nodes, including nodes that start later, and the connections to these servers.
 
-    `options` returns more arguments of `node_api` for a node that has started, such as a `guard` with logins.
+    `options` is called whenever a node starts. It returns extra keyword arguments for `node_api`, such as a `guard` that
+    authenticates users.
     """
 
     def __init__(self, routes: Routes, options: Callable[[SimulatedNode], Mapping[str, Any]] = lambda node: {}) -> None:
@@ -89,10 +94,11 @@ class Servers(Observer):
         self.queues: dict[str, WorkQueue] = {}
         #: The connections that a running node regards as open, oldest first.
         self.connections: dict[Connection, None] = {}
-        #: The files on the machine of the clients, by their paths, and a function that gets each new one.
+        #: The content of each file on the simulated machine that all clients share, by path.
         self.client_files: dict[str, bytes] = {}
+        #: Called with the path and the new content whenever a client writes a file.
         self.file_written: Callable[[str, bytes], None] = lambda path, content: None
-        #: Gets the site of each node that starts.
+        #: Called with the node and its `HttpSite` whenever a node starts.
         self.serving: Callable[[SimulatedNode, HttpSite], None] = lambda node, site: None
         self._options = options
         self.world.observers.append(self)
@@ -126,12 +132,18 @@ class _PlainService:
 
 
 def plain_service(node: SimulatedNode) -> NodeService:
-    """Return the service of a running node with the store itself as its state machine, and not the observer around it."""
+    """Return a proxy for the service of a running node, whose `state_machine` is the store itself.
+
+    The real service's `state_machine` is an `ObservedStateMachine`, the simulator's wrapper around the store.
+    """
     return cast(NodeService, _PlainService(node.service))
 
 
 class _Direction:
-    """One direction of a connection. Bytes arrive in order, late, or no more. b"" closes the connection."""
+    """One direction of a connection.
+
+    Bytes arrive in order and after a delay. Once bytes are lost, no later bytes arrive. Sending b"" closes the connection.
+    """
 
     def __init__(self, connection: Connection, routes: Routes, deliver: Callable[[bytes], None]) -> None:
         self._connection, self._routes, self._deliver = connection, routes, deliver
@@ -161,11 +173,11 @@ class Connection:
 
     def __init__(self, servers: Servers, client: str, host: str, node: SimulatedNode) -> None:
         self.client, self.host, self.node = client, host, node
-        #: Whether the client knows that it is closed.
+        #: Whether the client's end of the connection is closed.
         self.is_closed = False
-        #: Set it to lose all bytes from now on without notice, as a firewall does that has forgotten the connection.
+        #: If true, all bytes are dropped and neither end is notified, as when a firewall has discarded the connection's state.
         self.is_forgotten = False
-        #: Gets what arrives at the client, and b"" when the connection is closed.
+        #: Called with the bytes that arrive at the client, and with b"" when the connection is closed.
         self.receiver: Callable[[bytes], None] | None = None
         self._servers, self._process = servers, node.running.process
         self._to_node = _Direction(self, servers.routes, self._at_node)
@@ -174,7 +186,7 @@ class Connection:
         self._process.callLater(0, self._protocol.makeConnection, self)
         servers.connections[self] = None
         self._queue = servers.queues[node.node_id]
-        #: What waits for the end of the handshake, or None after it.
+        #: The data that has reached the node before the handshake finished. None after the handshake.
         self._early: list[bytes] | None = []
         self._queue.add_handshake(self._end_handshake)
 
@@ -186,13 +198,13 @@ class Connection:
             self._carry(self._to_node, data)
 
     def close(self) -> None:
-        """Close the end of the client."""
+        """Close the connection from the client's side."""
         if not self.is_closed:
             self._at_client(b"")
             self._to_node.send(b"")
 
     def reset(self) -> None:
-        """Break the connection on its way, and tell both ends."""
+        """Reset the connection from within the network, so that both the client and the node see it close."""
         self._to_client.send(b"")
         self._to_node.send(b"")
 
@@ -219,7 +231,8 @@ class Connection:
 
     def _end_handshake(self) -> None:
         early, self._early = self._early or [], None
-        # A real client that gives up during the handshake has not sent its request.
+        # If the client closed the connection (b"") during the handshake, drop its request. A real client would not have sent the
+        # request before the handshake finished.
         for data in [b""] if b"" in early else early:
             self._at_node(data)
 
@@ -255,6 +268,6 @@ class Connection:
     abortConnection = loseConnection
 
     def _ignore(self, *arguments: object) -> None:
-        """A client has no address, and buffers have no limit."""
+        """Do nothing. A simulated client has no address, and the unlimited buffers need no flow control."""
 
     getPeer = registerProducer = unregisterProducer = pauseProducing = resumeProducing = _ignore

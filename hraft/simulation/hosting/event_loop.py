@@ -1,4 +1,4 @@
-"""asyncio on virtual time: the event loop of a simulated program. Each of its callbacks is an event of the world."""
+"""An asyncio event loop that runs on simulated time. Each of its callbacks is scheduled as an event of the simulator."""
 
 from __future__ import annotations
 
@@ -13,9 +13,10 @@ from hraft.simulation.machine.process import DelayedCall, VirtualClock
 
 T = TypeVar("T")
 
-#: Each callback comes a little late, as in life. Otherwise a loop that waits for a deadline could spin at one instant.
+#: Each callback runs this much later than requested, as on a real event loop. Without the delay, code that polls until a deadline
+#: could spin forever, because the simulated time would not advance.
 _LATENCY_SECONDS = 1e-6
-#: `abandon` gives up on tasks that ignore so many cancellations.
+#: `abandon` cancels a task at most this many times. If the task is still running then, it is dropped.
 _CANCELLATIONS_COUNT = 100
 
 
@@ -35,9 +36,11 @@ class _Callback(asyncio.TimerHandle):
 
 
 class EventLoop(asyncio.BaseEventLoop):
-    """The event loop of one program. It never runs by itself, but while the world of its clock does. End it with `close`.
+    """The event loop of one simulated program. Call `close` when the program has ended.
 
-    `report` gets the exceptions of callbacks, and of the tasks of `spawn`.
+    This loop is never run directly. Its callbacks are scheduled on `clock`, and run when the simulator advances that clock.
+
+    `report` is called with each exception that is raised by a callback, or by a task that was started with `spawn`.
     """
 
     def __init__(self, clock: VirtualClock, report: Callable[[BaseException], object]) -> None:
@@ -79,24 +82,27 @@ class EventLoop(asyncio.BaseEventLoop):
         return task
 
     def close(self) -> None:
-        """End all tasks at once. Otherwise the garbage collector would end them, in the middle of a later world."""
+        """End all tasks at once, and close the loop.
+
+        Unfinished tasks would otherwise be ended by the garbage collector, in the middle of a later simulation run.
+        """
         self.abandon()
         super().close()
 
-    # --- what worlds call ------------------------------------------------------------------------
+    # --- what the simulator calls ----------------------------------------------------------------
 
     def spawn(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Start a task that nobody waits for. Its exception is reported."""
+        """Start a background task. If the task raises an exception, pass the exception to the loop's `report` callback."""
         task = self.create_task(coroutine)
         task.add_done_callback(self._report_failure)
         return task
 
     def freeze(self) -> None:
-        """Stop the program, as SIGSTOP does, while time goes on."""
+        """Pause the program until `thaw` is called, as SIGSTOP does. Simulated time continues to advance."""
         self.is_frozen = True
 
     def thaw(self) -> None:
-        """Continue, beginning with all callbacks that became due in the meantime, in order."""
+        """Resume the program after `freeze`. The callbacks that became due in the meantime run first, in order."""
         self.is_frozen = False
         backlog, self._backlog = self._backlog, []
         for handle in backlog:
@@ -104,14 +110,17 @@ class EventLoop(asyncio.BaseEventLoop):
                 self._callbacks[id(handle)] = handle, self._clock.callLater(0, self._call, handle)
 
     def close_generators(self) -> None:
-        """Start a task for each asynchronous generator that has not ended, which closes it."""
+        """Close each unfinished asynchronous generator, in a new task for each generator."""
         generators = list(self._generators)
         self._generators.clear()
         for generator in generators:
             self._close_generator(generator)
 
     def abandon(self) -> None:
-        """End all tasks and drop all timers, without the world and without time: whatever waits is cancelled again."""
+        """End all tasks and drop all timers, without running the simulator or advancing its clock.
+
+        A task that waits for something while it handles its cancellation is cancelled again.
+        """
         self.thaw()
         for _ in range(_CANCELLATIONS_COUNT):
             if not self.tasks:
@@ -128,7 +137,7 @@ class EventLoop(asyncio.BaseEventLoop):
             handle.cancel()
 
     def unschedule(self, handle: _Callback) -> None:
-        """Take a callback out of the world's events."""
+        """Remove a callback from the simulator's event queue."""
         scheduled = self._callbacks.pop(id(handle), None)
         if scheduled is not None and scheduled[1].active():
             scheduled[1].cancel()

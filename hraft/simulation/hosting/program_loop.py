@@ -1,4 +1,8 @@
-"""The event loop of `Cluster.run`. It runs programs that know nothing of the simulator, so it finds what they must not do."""
+"""The event loop of `Cluster.run`.
+
+It runs users' programs, which were not written for the simulator. So it detects and rejects operations that cannot be simulated,
+such as real I/O and threads.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +22,7 @@ from hraft.simulation.hosting.event_loop import EventLoop
 from hraft.simulation.machine.trace import Violation
 from hraft.simulation.machine.world import World
 
-#: The audit events of Python for connections and processes that bypass the event loop.
+#: The Python audit events (see `sys.addaudithook`) that reveal network access or subprocesses that bypass the event loop.
 _REAL_EVENTS = frozenset(
     {
         *("socket.connect", "socket.sendto", "socket.getaddrinfo", "socket.gethostbyname"),
@@ -26,7 +30,7 @@ _REAL_EVENTS = frozenset(
     }
 )
 _HRAFT_FOLDER = os.path.dirname(os.path.dirname(os.path.dirname(__file__)))
-#: Messages leave out the frames of these folders.
+#: Tracebacks in error messages omit the frames from these folders: asyncio and hraft itself.
 _OWN_FOLDERS = (os.path.dirname(asyncio.__file__) + os.sep, _HRAFT_FOLDER + os.sep)
 _SHOWN_TASKS_COUNT = 10
 #: The files in which FastAPI and Starlette pass a function to a thread.
@@ -34,7 +38,10 @@ _THREAD_POOL_FILES = tuple(os.path.join(os.sep, name, "concurrency.py") for name
 
 
 class _Task(asyncio.Task[Any]):
-    """A task whose hash is not its address. So a set of tasks, as in `TaskGroup`, has the same order in each run."""
+    """A task whose hash is its sequence number instead of its memory address.
+
+    A set of tasks, such as the one in `TaskGroup`, then has the same iteration order in every run.
+    """
 
     def __init__(self, coroutine: Coroutine[Any, Any, Any], number: int, **options: Any) -> None:
         self.number = number
@@ -52,7 +59,7 @@ def _refusal(name: str) -> Callable[..., Any]:
 
 
 class ProgramLoop(EventLoop):
-    """An event loop that refuses real I/O and threads, and keeps the exceptions that nobody has seen."""
+    """An event loop that rejects real I/O and threads, and collects the exceptions that the program has not retrieved."""
 
     def __init__(self, world: World) -> None:
         #: The exceptions of callbacks and of the clients' own tasks, which the program cannot catch.
@@ -63,19 +70,23 @@ class ProgramLoop(EventLoop):
         self._world = world
         self._tasks_count = 0
         self._failed_tasks: list[asyncio.Task[Any]] = []
-        #: The exceptions of futures that were collected as garbage. None between two programs.
+        #: The unretrieved exceptions of futures that were garbage collected. None while no program is running.
         self._dropped_errors: list[BaseException] | None = None
         self.set_task_factory(self._new_task)
         _audit_real_events()
 
     def __del__(self) -> None:
-        """There is nothing to close: each program has ended with `abandon`."""
+        """Do nothing. The loop needs no cleanup, because `abandon` is called at the end of each program."""
 
     # --- one program -----------------------------------------------------------------------------
 
     @contextmanager
     def in_place_of_real_loop(self) -> Iterator[None]:
-        """Set aside the event loop and the task of the caller, as in an `async def` test. A thread can have only one of each."""
+        """Suspend the caller's own event loop and current task, if any, while a program runs in the `with` block.
+
+        The caller has them if it is an `async def` test, for example. A thread can have only one running loop and one current
+        task.
+        """
         outer_loop = _running_loop()
         outer_task = None if outer_loop is None else asyncio.current_task()
         if outer_loop is not None and outer_task is not None:
@@ -92,22 +103,27 @@ class ProgramLoop(EventLoop):
                 asyncio._enter_task(outer_loop, outer_task)
 
     def take_unseen_errors(self) -> list[BaseException]:
-        """Return and forget `errors`, and the exceptions of tasks and futures that nobody has retrieved."""
+        """Return and clear `self.errors`, together with the exceptions of tasks and futures that were never retrieved."""
         has_failures = bool(self._failed_tasks)
         errors = [*self.errors, *filter(None, map(_unretrieved_error, self._failed_tasks))]
         self.errors.clear()
         self._failed_tasks.clear()
         if has_failures:
-            gc.collect()  # The future of `gather` takes over the exception of a task, and only its destructor tells of it.
+            # Force a garbage collection. The future that `gather` returns takes over the exception of a failed task, and reports
+            # an unretrieved exception only in its destructor.
+            gc.collect()
         return errors + (self._dropped_errors or [])
 
     def describe_tasks(self) -> str:
-        """Return where the tasks of the program wait."""
+        """Return tracebacks that show where the program's unfinished tasks are waiting."""
         places = [place for task in self.tasks if (place := _format(_awaiting_frames(task.get_coro())))]
         return "".join(f"\nA task waits at:\n{place}" for place in places[:_SHOWN_TASKS_COUNT])
 
     def refuse(self, what: str) -> NoReturn:
-        """End the run, even if the program catches the error."""
+        """Reject the operation `what`, which cannot be simulated, by raising `RuntimeError`.
+
+        A violation is also reported, so that the run fails even if the program catches the error.
+        """
         way_out = "use cluster.client() for hraft, and replace everything else by a fake that waits with asyncio.sleep"
         frames = traceback.extract_stack()
         first = max((index for index, frame in enumerate(frames) if frame.filename.endswith("event_loop.py")), default=0)
@@ -154,7 +170,10 @@ for _name in (
 
 @cache
 def _audit_real_events() -> None:
-    """Add the hook once, because Python cannot remove it. It does nothing outside the callbacks of a `ProgramLoop`."""
+    """Install an audit hook that rejects real network access and subprocesses in the callbacks of a `ProgramLoop`.
+
+    The hook is installed only once, because Python cannot remove it. Outside these callbacks, it does nothing.
+    """
 
     def audit(event: str, arguments: tuple[Any, ...]) -> None:
         if event in _REAL_EVENTS and isinstance(loop := _running_loop(), ProgramLoop):
@@ -165,7 +184,10 @@ def _audit_real_events() -> None:
 
 @contextmanager
 def _refusing_threads() -> Iterator[None]:
-    """Replace `Thread.start` for a while, because it has no audit event in some versions of Python."""
+    """Patch `Thread.start` during the `with` block, so that a simulated program cannot start threads.
+
+    An audit hook cannot do this, because starting a thread raises no audit event in some Python versions.
+    """
     start = threading.Thread.start
 
     def checked_start(thread: threading.Thread) -> None:
@@ -198,7 +220,7 @@ def _awaiting_frames(coroutine: Any) -> Iterator[traceback.FrameSummary]:
 
 
 def _format(frames: Iterable[traceback.FrameSummary]) -> str:
-    """Show the frames of the program, and the first and the last one of each passage through libraries."""
+    """Format a traceback. Keep all of the program's frames, but shorten each long run of library frames to its two ends."""
     lines: list[str] = []
     for is_library, group in groupby((each for each in frames if not each.filename.startswith(_OWN_FOLDERS)), _is_in_library):
         passage = traceback.format_list(list(group))

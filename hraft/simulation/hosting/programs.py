@@ -1,4 +1,4 @@
-"""The clients of a `Cluster`, and the asyncio programs that use them."""
+"""Creates the clients of a simulated `Cluster`, and runs the asyncio programs that use them."""
 
 from __future__ import annotations
 
@@ -16,20 +16,22 @@ from hraft.simulation.machine.trace import Violation
 from hraft.simulation.machine.world import World
 
 T = TypeVar("T")
-#: The nodes that have lost power, and how often each had started until then. They are silent until their next start.
+#: Maps each node that has lost power to its `starts_count` at that moment. While the count is unchanged, the node has not
+#: restarted, and sends no packets to clients.
 PowerCuts: TypeAlias = Mapping[SimulatedNode, int]
 
-#: A busy loop hardly advances the time. So a program also has a limit of steps, which grows with its limit of time.
+#: How many steps (event loop callbacks) a program may take per second of its time limit. Steps are limited because a busy loop
+#: hardly advances the simulated time, so the time limit alone would not stop it.
 _STEPS_PER_SECOND = 200
 _LEAST_STEPS_COUNT = 120_000
-#: A request counts as so many more steps, because the nodes need real time for it.
+#: Each request counts as this many extra steps, because simulating the nodes' work for it takes real time.
 _REQUEST_STEPS_COUNT = 5
-#: The tasks that a program leaves behind get so long to handle their cancellation.
+#: How long the tasks that are still running at the end of a program may take to handle their cancellation.
 _CLEANUP_SECONDS = 30.0
 
 
 class ClientRoutes(Routes):
-    """Clients reach each node, unless they are disconnected or its machine has no power."""
+    """A network in which each client reaches each node, unless the client is disconnected or the node has lost power."""
 
     def __init__(self, world: World, power_cuts: PowerCuts) -> None:
         super().__init__(world)
@@ -41,7 +43,7 @@ class ClientRoutes(Routes):
 
 
 class _Driver(SimulatedDriver):
-    """Counts its requests as steps of the program."""
+    """A driver that counts each request towards the program's step limit."""
 
     loop: ProgramLoop
 
@@ -51,7 +53,10 @@ class _Driver(SimulatedDriver):
 
 
 class Programs:
-    """Runs one program after the other. Nodes serve HTTP from the first client on."""
+    """Runs asyncio programs on a simulated cluster, one at a time.
+
+    The nodes start their HTTP servers when the first client is created.
+    """
 
     def __init__(self, world: World, power_cuts: PowerCuts) -> None:
         self.routes = ClientRoutes(world, power_cuts)
@@ -62,7 +67,7 @@ class Programs:
         self._loop = ProgramLoop(world)
 
     def client(self, options: ClientOptions) -> Client:
-        """Return a new client that knows the addresses of all members."""
+        """Return a new client that has the addresses of all members as its endpoints."""
         self._servers = self._servers or Servers(self.routes)
         driver = _Driver(self._servers, self._loop, f"client{len(self._drivers)}")
         client = SimulatedClient(driver, [node.http_address for node in self._world.members()], **options)
@@ -70,7 +75,7 @@ class Programs:
         return client
 
     def disconnect(self, client: Client) -> None:
-        """Raises ValueError for anything but a client of this world."""
+        """Cut a client off from all nodes. Raise `ValueError` if `client` was not created by this object's `client` method."""
         if not isinstance(client, Client) or client not in self._drivers:
             raise ValueError(
                 f"disconnect() needs a result of this cluster's client(), not {client!r}; for nodes, use partition()"
@@ -79,9 +84,11 @@ class Programs:
         self.routes.disconnected.add(self._drivers[client].name)
 
     def run(self, program: Coroutine[Any, Any, T], seconds: float) -> T:
-        """Return the result of a program. Raises Violation, its exception, or else one that it has overlooked.
+        """Run the coroutine `program` for at most `seconds` of simulated time, and return its result.
 
-        Further exceptions are logged, as asyncio does.
+        Raise `Violation` if a check of the simulator fails, or if the program does not end in time. If the program raises an
+        exception, raise that. Otherwise, raise the first exception that the program has not handled, such as one of a task that
+        it never awaited. Any further exceptions are logged, as asyncio does.
         """
         loop = self._loop
         with loop.in_place_of_real_loop():
@@ -109,7 +116,8 @@ class Programs:
                 f"{seconds:g} simulated seconds" if loop.steps_count < steps_count else f"{steps_count:.0f} steps of its tasks"
             )
             detail = f"not within {limit}; if it needs more, raise `seconds` of run(); {world.describe()}{loop.describe_tasks()}"
-            errors = loop.take_unseen_errors()  # A task that has failed is often the one that the others wait for.
+            # Include the errors of failed tasks, because the program often hangs waiting for a task that has failed.
+            errors = loop.take_unseen_errors()
             _log(errors[1:])
             violation = Violation(
                 "the program does not end", detail + "".join(f"\nA task has failed: {each!r}" for each in errors)
@@ -123,7 +131,10 @@ class Programs:
         world.run_while(lambda: bool(loop.tasks) and loop.steps_count < steps_count, _CLEANUP_SECONDS)
 
     def _end(self, loop: ProgramLoop) -> list[BaseException]:
-        """Leave nothing that would run when time advances later. Return the exceptions that nobody has seen."""
+        """End all tasks, timers and connections of the program, so that none of its code runs when simulated time advances.
+
+        Return the exceptions that the program has not retrieved.
+        """
         try:
             loop.abandon()
             for driver in self._drivers.values():

@@ -1,4 +1,8 @@
-"""Simulated work takes no time, so long work would never pause. Here it pauses after each step, and the world goes on."""
+"""Makes a `LongWork` pause after each step, so that other simulated events can happen between its steps.
+
+A `LongWork` normally pauses when it has used up its time slice. In a simulation it would never pause, because computation takes
+no simulated time.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,8 @@ from twisted.internet.interfaces import IDelayedCall
 
 from hraft.long_work import LongWork
 
-#: Most pauses are short, so that watchers keep up. In a long one, entries are applied, and clients come and go.
+#: The lengths of a short and a long pause, and the fraction of pauses that are long. Most pauses are short, so that watchers do
+#: not fall behind. A long pause leaves time for the node to apply entries, and for clients to connect and disconnect.
 _SHORT_SECONDS, _LONG_SECONDS, _LONG_SHARE = 0.0001, 0.02, 0.02
 
 
@@ -27,6 +32,6 @@ class _SlowClock:
 
 
 def pause_after_each_step(work: LongWork, chance: Random, paused: Callable[[], object]) -> None:
-    """Let time pass between the steps of some work. `paused` is called for each long pause."""
+    """Make simulated time pass between the steps of `work`. `paused` is called for each long pause with work pending."""
     work.clock = cast(Any, _SlowClock(work, chance, paused))
     work.slice_seconds = 0.0

@@ -1,6 +1,7 @@
-"""The time that a node spends on its clients. It does one piece of work after the other, so delays follow from the load.
+"""Simulates the processing time that a node spends on its clients.
 
-The messages of other nodes and the timers do not wait here. Sending costs nothing, and neither does a forwarded request.
+A node handles one request or handshake at a time, so its response times grow with its load. Timers and messages from other nodes
+bypass this queue. Sending data and handling a forwarded request take no time.
 """
 
 from __future__ import annotations
@@ -10,34 +11,39 @@ from collections.abc import Callable
 
 from hraft.simulation.machine.process import Process
 
-#: A new connection costs a node as much as so many requests, like a handshake of TLS.
+#: Accepting a new connection takes a node as long as this many requests, which models a TLS handshake.
 HANDSHAKE_REQUESTS_COUNT = 8
 _REQUESTS_PER_HANDSHAKE_COUNT = 4 * HANDSHAKE_REQUESTS_COUNT
 
 
 class WorkQueue:
-    """The work of one process, in the order of its arrival. Nothing is taken back, even if its client has given up.
+    """The queue of client work in one node process, handled in order of arrival.
 
-    As in a real node, handshakes get only a fifth of the time while requests are waiting.
+    Queued work is never cancelled, even if its client has timed out. As in a real node, handshakes get only a fifth of the time
+    while requests are waiting.
 
-    `request_seconds` returns what a request costs now. So the work that waits becomes faster when the node does.
+    `request_seconds` returns the current processing time of one request. It is called when each item starts, so work that is
+    already queued also speeds up when the node becomes faster.
     """
 
     def __init__(self, process: Process, request_seconds: Callable[[], float]) -> None:
         self._process, self._request_seconds = process, request_seconds
         self._work: deque[tuple[int, Callable[[], object]]] = deque()
         self._handshakes: deque[Callable[[], object]] = deque()
-        #: The requests since the last handshake.
+        #: The number of requests that were processed since the last handshake.
         self._requests_count = 0
 
     @property
     def waiting_seconds(self) -> float:
-        """About how long new work would wait."""
+        """The approximate time for which newly added work would wait in the queue."""
         requests_count = sum(count for count, _ in self._work) + len(self._handshakes) * HANDSHAKE_REQUESTS_COUNT
         return requests_count * self._request_seconds()
 
     def add(self, requests_count: int, done: Callable[[], object]) -> None:
-        """Call `done` after work that costs as much as so many requests, or at once if the node needs no time."""
+        """Queue work that takes as long as `requests_count` requests, and call `done` when it is finished.
+
+        If the queue is empty and requests currently take no time, `done` is called at once.
+        """
         if not self._work and not self._request_seconds():
             done()
             return

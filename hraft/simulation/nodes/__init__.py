@@ -1,5 +1,8 @@
-"""The worlds that judge the nodes: `python -m hraft.simulation`.
+"""Simulation runs that test the nodes: `python -m hraft.simulation`.
 
-`workload`, `acknowledged_writes` and `probes` are their clients, `random_commands` what these send, and `faults` what goes wrong.
-`final_checks` ends a run.
+- `workload` and `probes` have the simulated clients, which send requests to the nodes.
+- `random_commands` generates the commands that the clients send.
+- `acknowledged_writes` compares the responses to writes with the committed log.
+- `faults` injects network, process, disk and membership faults.
+- `final_checks` has the checks at the end of a run.
 """

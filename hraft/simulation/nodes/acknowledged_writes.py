@@ -1,8 +1,11 @@
 """Compares the responses to writes with what the cluster has committed.
 
-Every write has a unique encoding, so a committed command identifies the write that it comes from. An acknowledged write must be
-committed at the index in its response, and a rejected one never. A write in a client session may be committed once
-for each attempt, but the client must receive the result of the first time.
+Every write has a unique encoding, so each committed command can be traced back to its write. These rules are checked:
+
+- An acknowledged write is committed at the index that its response reports.
+- A rejected write is never committed.
+- A write in a client session may be committed once for each attempt, but the client must receive the result of the first
+  execution.
 """
 
 from __future__ import annotations
@@ -27,9 +30,9 @@ class Outcome(Enum):
     """The effect of a write, as far as its client can determine it."""
 
     DONE = "done"
-    #: It had no effect and never will have.
+    #: The write had no effect, and will never have one.
     NOT_DONE = "not done"
-    #: It may take effect at any time, or never.
+    #: The write may take effect at any time, or never.
     UNKNOWN = "unknown"
 
 
@@ -40,19 +43,20 @@ class ClientWrite:
     client: str
     command: bytes
     began_at: float
-    #: Whether it has a serial number in a client session, so that it can be retried safely.
+    #: Whether the write has a serial number in a client session, so that it can be retried safely.
     is_repeatable: bool = False
     attempts_count: int = 1
     outcome: Outcome | None = None
-    #: The index and the result in the last acknowledgement.
+    #: The log index that the most recent acknowledgement reported.
     acknowledged_index: int | None = None
+    #: The result that the most recent acknowledgement reported.
     acknowledged_result: Any = None
-    #: Where it was committed, in order.
+    #: The log indexes at which the write was committed, in ascending order.
     indexes: list[int] = field(default_factory=list)
 
 
 class AcknowledgedWrites:
-    """All writes of the clients of one world."""
+    """Records all client writes of one simulation run, and checks their responses against the committed log."""
 
     def __init__(self, world: CheckedWorld) -> None:
         self._world = world
@@ -78,12 +82,16 @@ class AcknowledgedWrites:
         write.outcome = None
 
     def submit(self, write: ClientWrite, node: SimulatedNode) -> Deferred[Applied]:
-        """Send a write to a node in an event of its process. Return its response, which is also recorded and checked."""
+        """Submit a write to a node, and return a Deferred for the response. The response is also recorded and checked.
+
+        Call this from a callback of the node's simulated process.
+        """
 
         def acknowledged(applied: Applied) -> Applied:
             write.outcome, write.acknowledged_index, write.acknowledged_result = Outcome.DONE, applied.index, applied.result
             self.acknowledged_count += 1
-            self._world.clock.schedule(0.0, None, self._check_acknowledged, (write,))  # Commits are announced after the event.
+            # Check in a separate simulator event, because the simulator reports a commit only after the current event.
+            self._world.clock.schedule(0.0, None, self._check_acknowledged, (write,))
             return applied
 
         def failed(failure: Failure) -> Failure:
@@ -93,17 +101,21 @@ class AcknowledgedWrites:
         return node.service.submit(write.command).addCallbacks(acknowledged, failed)
 
     def failed(self, write: ClientWrite, error: BaseException | None) -> None:
-        """Record the error of a write, and check that the write is not committed if the error says so."""
+        """Record that an attempt of a write has failed. `error` is None if the connection was lost.
+
+        If the error guarantees that the write had no effect, check that the write is not committed.
+        """
         if not isinstance(error, NotLeader | ProposalDropped | BadCommand):
             write.outcome = Outcome.UNKNOWN
-        elif write.attempts_count == 1:  # Otherwise an earlier attempt may have succeeded.
+        # The error is conclusive only for a first attempt. After a retry, an earlier attempt may have succeeded.
+        elif write.attempts_count == 1:
             write.outcome = Outcome.NOT_DONE
             self._check_rejected(write)
 
     # --- what the cluster has done ---------------------------------------------------------------
 
     def committed(self, entry: Entry) -> None:
-        """Check an entry when it is committed. Raises Violation."""
+        """Record a newly committed entry. Raise `Violation` if its command is committed more often than a client has sent it."""
         if entry.kind is not EntryKind.COMMAND:
             return
         write = self._writes.get(entry.command)
@@ -120,7 +132,11 @@ class AcknowledgedWrites:
             self._world.report(Violation("a rejected write was committed", detail))
 
     def _check_acknowledged(self, write: ClientWrite) -> None:
-        """Check that a write is committed, and returns the result of its first execution or is refused (C1). Raises Violation."""
+        """Raise `Violation` unless an acknowledged write is committed at the index that its response reports.
+
+        The response must also contain the result of the write's first execution, even after a retry, unless the store has refused
+        the write (`NotDone`).
+        """
         if write.acknowledged_index not in write.indexes:
             raise Violation(
                 "acknowledged but not committed",
@@ -138,13 +154,16 @@ class AcknowledgedWrites:
             self._world.marks.hit("a repeated write returned its first result")
 
     def finish(self) -> None:
-        """Mark whether writes with unknown outcome were done, at the end of the world."""
+        """At the end of the run, record a coverage point for each write with an unknown outcome: committed or not."""
         for write in self._writes.values():
             if write.outcome is Outcome.UNKNOWN:
                 self._world.marks.hit(f"a write with an unknown outcome was {'done' if write.indexes else 'not done'}")
 
 
 def make_unique(command: bytes, name: str) -> bytes:
-    """Return the command with different JSON whitespace: blanks and tabs before its first value encode the name."""
+    """Return an equivalent JSON command whose bytes are unique to `name`.
+
+    The bits of `name` are encoded as spaces and tabs, and inserted before the first JSON value, where they have no meaning.
+    """
     digits = "".join(f"{byte:08b}" for byte in name.encode())
     return command.replace(b":", b":" + digits.translate({ord("0"): " ", ord("1"): "\t"}).encode(), 1)

@@ -1,7 +1,8 @@
-"""Fault injection: every kind of fault happens again and again at random times, and ends by itself.
+"""Fault injection for the simulation runs that test the nodes.
 
-Each kind of fault is a function of the world and of random numbers for this kind. `FaultInjector` schedules them, and
-heals everything at the end.
+Each kind of fault is a function that takes the simulated cluster (`world`) and a random number generator that only this kind
+uses. The function starts one fault, which ends by itself. `FaultInjector` calls these functions repeatedly at random times, and
+ends all remaining faults at the end of the run.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ def isolate(world: CheckedWorld, alone: str, seconds: float) -> None:
 
 
 def one_way_partition(world: CheckedWorld, random: Random) -> None:
-    """Cut all links from or to one node, often the leader, so that it can only send or only receive (N1)."""
+    """Cut either all outgoing or all incoming links of one node, which is often the leader."""
     names = list(world.nodes)
     leader = world.leader()
     alone = leader.node_id if leader is not None and random.random() < 0.5 else random.choice(names)
@@ -66,7 +67,12 @@ def one_way_partition(world: CheckedWorld, random: Random) -> None:
 
 
 def partial_partition(world: CheckedWorld, random: Random) -> None:
-    """Cut the links between some pairs of nodes (N2): one pair, all but a bridge, or all but a ring."""
+    """Cut the links between some pairs of nodes, in one of three patterns.
+
+    - pair: two nodes cannot reach each other.
+    - bridge: two groups cannot reach each other, but one further node reaches both groups.
+    - ring: the nodes form a ring, in which each node reaches only its two neighbours.
+    """
     names = list(world.nodes)
     random.shuffle(names)
     kind = random.choice(("pair", "bridge", "ring"))
@@ -83,7 +89,7 @@ def partial_partition(world: CheckedWorld, random: Random) -> None:
 
 
 def flapping(world: CheckedWorld, random: Random) -> None:
-    """Cut and restore the links of one node several times a second (N3)."""
+    """Cut and restore the links of one node several times a second."""
     alone = random.choice(list(world.nodes))
     links = links_between([alone], [name for name in world.nodes if name != alone])
     end = world.clock.now + random.uniform(1.0, 10.0)
@@ -102,7 +108,10 @@ def flapping(world: CheckedWorld, random: Random) -> None:
 
 
 def failing_links(world: CheckedWorld, random: Random) -> None:
-    """Cut the links of the leader one by one: the first voter without heartbeats campaigns while the others still have them."""
+    """Cut the links of the leader one by one.
+
+    The first voter that loses its link starts an election while the other voters still receive the leader's heartbeats.
+    """
     leader = world.leader()
     if leader is None:
         return
@@ -118,7 +127,10 @@ def failing_links(world: CheckedWorld, random: Random) -> None:
 
 
 def swizzle(world: CheckedWorld, random: Random) -> None:
-    """Clog the links of some nodes one by one, and unclog them in another order (N5)."""
+    """Block the links of some nodes, one node at a time, and then unblock them in a different order.
+
+    A blocked ("clogged") link holds its messages back until it is unblocked, and loses none.
+    """
     names = list(world.nodes)
     subset = random.sample(names, random.randint(1, len(names)))
     world.trace.record("%s are clogged one by one", ", ".join(subset))
@@ -133,7 +145,10 @@ def swizzle(world: CheckedWorld, random: Random) -> None:
 
 
 def slow_links(world: CheckedWorld, random: Random) -> None:
-    """Delay everything that one node receives, more and more. Its messages grow old, but there is no gap between them."""
+    """Delay all messages to one node by a gradually increasing time.
+
+    The node receives increasingly stale messages, but they keep arriving without a pause.
+    """
     name = random.choice(list(world.nodes))
     world.trace.record("the links to %s become slow", name)
     steps_count, step_seconds = random.randint(5, 30), world.shape.election_timeout_seconds / 4
@@ -144,7 +159,7 @@ def slow_links(world: CheckedWorld, random: Random) -> None:
 
 
 def narrow_links(world: CheckedWorld, random: Random) -> None:
-    """Give the links of one node so little bandwidth that a large entry or a chunk needs many election timeouts."""
+    """Throttle the links of one node, so that sending a large entry or a snapshot chunk takes many election timeouts."""
     name = random.choice(list(world.nodes))
     links = links_between([name], [other for other in world.nodes if other != name])
     bytes_per_second = random.choice((4_000, 16_000, 64_000))
@@ -195,7 +210,11 @@ def crash_leader(world: CheckedWorld, random: Random) -> None:
 
 
 def crash_after_save(world: CheckedWorld, random: Random) -> None:
-    """Crash the next node that has saved a vote, or sometimes anything, before it can send a message about it (E2)."""
+    """Crash the next node that saves a vote, before it can send a message about that vote.
+
+    Sometimes the crash follows the next save of any kind instead. A node that has saved a vote must not vote for another
+    candidate in the same term after its restart.
+    """
     wants_vote = random.random() < 0.7
 
     def fault(node: SimulatedNode, save: Save) -> None:
@@ -209,7 +228,10 @@ def crash_after_save(world: CheckedWorld, random: Random) -> None:
 
 
 def crash_new_leader(world: CheckedWorld, random: Random) -> None:
-    """Crash or isolate the next leader soon after its election, before it has replicated its first entries (L1)."""
+    """Crash or isolate the next leader soon after its election, before it has replicated its first entries.
+
+    This tests the rule that only entries of the current term are committed by counting replicas (Figure 8 of the Raft paper).
+    """
 
     def crash_or_isolate(node: SimulatedNode) -> None:
         fault = _crash if random.random() < 0.6 else _isolate
@@ -232,7 +254,7 @@ def _isolate(world: CheckedWorld, random: Random, node: SimulatedNode) -> None:
 
 
 def power_cut(world: CheckedWorld, random: Random) -> None:
-    """Cut the power of all machines at once (D14), and restart them one by one in any order (N13)."""
+    """Cut the power of all machines at once, and restart them one by one in random order."""
     nodes = world.up()
     world.marks.hit("all machines lost power at once")
     for node in nodes:
@@ -243,14 +265,15 @@ def power_cut(world: CheckedWorld, random: Random) -> None:
 
 
 def pause(world: CheckedWorld, random: Random) -> None:
-    """Pause one node, often the leader, like SIGSTOP or the migration of a virtual machine (N6, X6)."""
+    """Pause one node, often the leader, as SIGSTOP or the migration of a virtual machine does."""
     leader = world.leader()
     up = world.up()
     if up:
         node = leader if leader is not None and random.random() < 0.5 else random.choice(up)
         seconds = _pause(world, random, [node])
         if random.random() < _PAUSED_ISOLATED_SHARE:
-            # It stays isolated when it resumes, so a paused leader does not learn that there is a new one (R6).
+            # Keep the node isolated for a while after it resumes. A paused leader then does not notice that a new leader was
+            # elected, and must still not serve stale data to a linearizable read.
             isolate(world, node.node_id, seconds + random.uniform(0.1, 2.0))
 
 
@@ -271,7 +294,7 @@ def _crash(world: CheckedWorld, random: Random, node: SimulatedNode) -> None:
 
 
 def start(world: CheckedWorld, random: Random, node: SimulatedNode) -> None:
-    """Start a node, and retry until that succeeds. Sometimes the power fails during the start (D13)."""
+    """Start a node, and retry until it starts. Sometimes inject a power failure during the startup."""
     if node.is_up:
         return
     has_power_cut = random.random() < _START_CUT_SHARE and node.disk.fault is None
@@ -286,10 +309,12 @@ def start(world: CheckedWorld, random: Random, node: SimulatedNode) -> None:
 
 
 def kill_first_start(node: SimulatedNode) -> None:
-    """Start the storage of a new node, and kill it just before one of its syncs (D11). Do nothing in a run without faults.
+    """Open the storage of a new node, and simulate a kill just before a randomly chosen fsync.
 
-    The next start finds files and directories that exist, but are not durable yet. `SimulatedNode.crash` cannot cause this state,
-    because everything that survives it is durable.
+    The next start then finds files and directories that exist, but are not durable yet. `SimulatedNode.crash` cannot produce this
+    state, because it makes all surviving data durable.
+
+    In a run without faults, this function does nothing.
     """
     world, disk = node.world, node.disk
     if not world.shape.faults:
@@ -312,7 +337,7 @@ def _pause(world: CheckedWorld, random: Random, nodes: list[SimulatedNode]) -> f
 
 
 def slow_jobs(world: CheckedWorld, limit_seconds: float) -> None:
-    """Let each background job, such as writing or loading a snapshot, take up to so long."""
+    """Make each background job, such as writing or loading a snapshot, take a random time of up to `limit_seconds`."""
 
     def draw(random: Random) -> float:
         seconds = random.uniform(0.0, limit_seconds) if limit_seconds else 0.0
@@ -339,7 +364,7 @@ def slow_disk(world: CheckedWorld, random: Random) -> None:
 
 
 def stalled_disk(world: CheckedWorld, random: Random) -> None:
-    """Make one disk hang, often the leader's, for up to many election timeouts (D15)."""
+    """Make one disk, often the leader's, hang for a random time that can last many election timeouts."""
     leader = world.leader()
     node = leader if leader is not None and random.random() < 0.5 else random.choice(list(world.nodes.values()))
     node.stall_disk()
@@ -354,7 +379,7 @@ def _unstall(world: CheckedWorld, node: SimulatedNode) -> None:
 
 
 def failing_disk(world: CheckedWorld, random: Random) -> None:
-    """Make the next write or fsync on one disk fail. Its node must stop at once (D1)."""
+    """Make one upcoming disk operation of a node, such as a write or an fsync, fail. The node must then stop at once."""
     up = [node for node in world.up() if node.disk.fault is None]
     if not up:
         return
@@ -363,7 +388,7 @@ def failing_disk(world: CheckedWorld, random: Random) -> None:
 
     def fault(operation: str, path: str) -> None:
         if operation == operation_to_fail:
-            # After a crash, the node has another SimulatedDisk than now.
+            # Look up `node.disk` only now, because a crash in the meantime replaces the node's `SimulatedDisk`.
             node.disk.fault = None
             node.disk.has_failed = True
             world.trace.record("%s of the disk of %s fails", operation, node.node_id)
@@ -373,7 +398,7 @@ def failing_disk(world: CheckedWorld, random: Random) -> None:
 
 
 def full_disk(world: CheckedWorld, random: Random) -> None:
-    """Fill one disk almost completely for a while (D3, D4)."""
+    """Leave one disk with almost no free space for a while, so that appending to the log or writing a snapshot fails."""
     node = random.choice(list(world.nodes.values()))
     if node.disk.capacity_bytes is not None:
         return
@@ -392,9 +417,10 @@ def _end_full_disk(world: CheckedWorld, node: SimulatedNode) -> None:
 
 
 def missing_files(world: CheckedWorld, random: Random) -> None:
-    """Take away one segment of a log, or all of them (D24).
+    """Remove one log segment, or all log segments, from the disk of a node.
 
-    A running node must stop. A stopped one must refuse to start, unless it still has everything. Then the files are put back.
+    If the node is running, it must stop. If the node is stopped, it must refuse to start, unless it still has all its data
+    without these files. After the node has stopped or has refused to start, it gets the files back.
     """
     up = [node for node in world.up() if not node.disk.has_failed]
     if not up:
@@ -418,9 +444,10 @@ def missing_files(world: CheckedWorld, random: Random) -> None:
 
 
 def wipe(world: CheckedWorld, random: Random) -> None:
-    """Restart a voter with an empty disk under its old id (D19).
+    """Restart a voter with an empty disk under its old id. The cluster must reject this node.
 
-    Once in a world, and only while the other voters are a majority, because otherwise data would be lost.
+    This fault happens at most once in a run. It also requires that the other voters form a majority, because otherwise data would
+    be lost.
     """
     if any(node.is_wiped for node in world.nodes.values()) or not _can_lose_voter(world):
         return
@@ -436,7 +463,7 @@ def wipe(world: CheckedWorld, random: Random) -> None:
 
 
 def _can_lose_voter(world: CheckedWorld) -> bool:
-    """Return whether all members are up, with no membership change in progress."""
+    """Return whether there are at least three voters, all members are up, and no membership change is in progress."""
     if len(world.configuration.voters) < 3 or world.pending_faults.member_change_ends_at > world.clock.now:
         return False
     return all(
@@ -448,14 +475,16 @@ def _can_lose_voter(world: CheckedWorld) -> bool:
 
 # --- members and leaders --------------------------------------------------------------------------
 
-#: A membership change may still be committed this long after the request.
+#: The longest time after its request at which a membership change may still be committed.
 CHANGE_SECONDS = 15.0
 #: The probability that the leader is isolated after it was asked to remove a member.
 _ISOLATED_SHARE = 0.4
-#: The probability that all members get new addresses at once, and that they exchange their addresses instead.
+#: The probability that all members get new addresses at once, if the members do not exchange their addresses.
 _ALL_MOVE_SHARE = 0.3
+#: The probability that members exchange their addresses with each other instead of getting new addresses.
 _EXCHANGE_SHARE = 0.4
-#: The probability of a second request before the first change can be committed (M1).
+#: The probability that a second removal is requested before the first is committed. The leader must allow only one membership
+#: change at a time.
 _TWICE_SHARE = 0.3
 
 
@@ -472,11 +501,15 @@ def join(world: CheckedWorld, random: Random) -> None:
 
 
 def new_addresses(world: CheckedWorld, random: Random) -> None:
-    """Crash one member or all of them, and restart them at new addresses, or at those of each other."""
+    """Crash some members and restart them at other addresses.
+
+    Either one member or all members get new addresses, or several members exchange their addresses.
+    """
     members = [node for node in world.members() if node.is_up]
     if not members:
         return
-    # Prevents `wipe` for the rest of the run: the change of a leader's address may be committed at any later time.
+    # Treat a membership change as in progress for the rest of the run, which disables the `wipe` fault. There is no time limit
+    # for committing the new address of a leader.
     world.pending_faults.member_change_ends_at = float("inf")
     exchange = random.random() < _EXCHANGE_SHARE and len(members) > 1
     if exchange:
@@ -508,7 +541,10 @@ class _AddressChange:
         self._joiner: Joiner | None = None
 
     def start(self) -> None:
-        """Do the next step if the configuration has another address, and repeat until the node moves again."""
+        """Check about once a second whether the configuration has the node's new address, and report the address if not.
+
+        The checks stop when the node changes its address again, or is no longer a member.
+        """
         world, node = self._world, self._node
         known = world.configuration.members.get(node.node_id)
         if known is None or node.address != self._address:
@@ -520,7 +556,8 @@ class _AddressChange:
     def _report(self) -> None:
         service = self._node.service
         if service.has_empty_log:
-            # It has no peers in its log, and the others only have its old address, so it joins like a new node.
+            # The node joins like a new node. With an empty log it has no addresses of other members, and the other members have
+            # only its old address.
             if self._joiner is None or self._joiner.is_over:
                 self._joiner = self._world.join(self._node)
             return
@@ -553,7 +590,7 @@ def remove(world: CheckedWorld, random: Random) -> None:
             _change_by_member(world, MemberChange.REMOVE, removed)
         leader = world.leader()
         if leader is not None and random.random() < _ISOLATED_SHARE:
-            # The change is only in the log of this leader, and will be rolled back (M3).
+            # Isolate the leader, so that the removal is only in its own log and will be rolled back.
             isolate(world, leader.node_id, random.choice((1.0, 10.0)) * random.uniform(0.5, 2.0))
         if random.random() < _TWICE_SHARE:
             other = random.choice(candidates)
@@ -576,7 +613,10 @@ def transfer_leadership(world: CheckedWorld) -> None:
 
 
 def _change_by_member(world: CheckedWorld, change: MemberChange, node_id: str) -> None:
-    """Send a request to any member, as an operator does over HTTP. It forwards the request and responds when it is done."""
+    """Request a removal or a leadership transfer through a running member, as an operator does over HTTP.
+
+    The member forwards the request to the leader, and responds when the change is complete.
+    """
     member = next((member for member in world.members() if member.is_up), None)
     if member is None or member.instance is None:
         return
@@ -586,7 +626,8 @@ def _change_by_member(world: CheckedWorld, change: MemberChange, node_id: str) -
 
     def done(outcome: ChangeOutcome) -> None:
         if change is MemberChange.REMOVE:
-            world.clock.schedule(0.0, None, check_committed)  # Commits are recorded after the event.
+            # Check in a separate simulator event, because the simulator records a commit only after the current event.
+            world.clock.schedule(0.0, None, check_committed)
 
     def check_committed() -> None:
         if node_id not in world.configuration.removed:
@@ -603,7 +644,7 @@ def _change_by_member(world: CheckedWorld, change: MemberChange, node_id: str) -
 
 
 def _change_by_leader(world: CheckedWorld, what: str, change: Callable[[RaftNode], object]) -> None:
-    """Call a method of the leader's core."""
+    """Call `change` with the leader's `RaftNode`, if there is a leader. `what` describes the change in the trace."""
     leader = world.leader()
     if leader is None or leader.instance is None:
         return
@@ -621,13 +662,13 @@ def _change_by_leader(world: CheckedWorld, what: str, change: Callable[[RaftNode
 
 # --- snapshots ------------------------------------------------------------------------------------
 
-#: The maximum time that a follower is isolated until it needs a snapshot.
+#: The longest time for which a follower is isolated to make it fall so far behind that it needs a snapshot.
 _ISOLATION_SECONDS = 30.0
 _TRANSFER_SECONDS = 10.0
 
 
 def overlapping_snapshots(world: CheckedWorld, random: Random) -> None:
-    """Make a follower need a snapshot twice: it receives the second one while it loads the first one (S13)."""
+    """Make a follower fall behind twice, so that it receives a second snapshot while it is still loading the first."""
     followers = [node for node in world.up() if node.role is Role.FOLLOWER]
     if len(world.configuration.voters) > 2 and followers:
         Deferred.fromCoroutine(_overlap(world, random, random.choice(followers))).addErrback(world.report_failure)
@@ -648,14 +689,19 @@ async def _overlap(world: CheckedWorld, random: Random, node: SimulatedNode) -> 
     first_index = node.state.snapshot_index
     if await _isolate_until_compacted(world, node):
         await world.conditions.until(lambda: is_dead() or node.state.snapshot_index > first_index, _TRANSFER_SECONDS)
-    if random.random() < 0.5:  # Otherwise the second snapshot has arrived, but is not durable yet.
+    # In half of the cases, wait up to a second, so that the second snapshot can become durable. Without this wait, the loading
+    # resumes when the second snapshot has arrived but is not durable yet.
+    if random.random() < 0.5:
         await world.conditions.until(is_dead, random.uniform(0.0, 1.0))
     if not is_dead() and not node.is_stalled:
         instance.background.resume()
 
 
 async def _isolate_until_compacted(world: CheckedWorld, node: SimulatedNode) -> bool:
-    """Isolate a node until the leader has compacted entries that it needs. Return whether it needs a snapshot now."""
+    """Isolate a node until the leader has compacted log entries that the node lacks.
+
+    Return whether the node now needs a snapshot. The result is False after a timeout, or if the node has crashed.
+    """
     links = links_between([node.node_id], [name for name in world.nodes if name != node.node_id])
     instance = node.instance
 
@@ -674,14 +720,14 @@ async def _isolate_until_compacted(world: CheckedWorld, node: SimulatedNode) -> 
 
 # --- schedule -------------------------------------------------------------------------------------
 
-#: Each kind is a function of this module.
+#: Maps the name of each kind of fault to the function with the same name in this module.
 FAULTS: Mapping[str, Callable[[CheckedWorld, Random], None]] = {kind: globals()[kind] for kind in FAULT_KINDS}
 
 HEALTHY_NETWORK = Faults(delay_seconds=(0.0005, 0.003))
 
 
 class FaultInjector:
-    """Injects the faults that the shape of a world has, each kind at its own random intervals."""
+    """Injects the kinds of faults that are configured in `world.shape.faults`, each kind at its own random intervals."""
 
     def __init__(self, world: CheckedWorld) -> None:
         self._world = world

@@ -1,6 +1,7 @@
-"""The end of a simulated run: all faults are over, so the cluster must recover, and nothing may be lost (N12, L21).
+"""The checks at the end of a simulation run, after all faults have ended.
 
-Availability is only checked here, because no cluster can guarantee it under faults.
+The cluster must recover: it must have one leader, acknowledge new writes, and have the same log and data on all members. No data
+may be lost. Availability is checked only here, because no cluster can guarantee it during faults.
 """
 
 from __future__ import annotations
@@ -24,16 +25,17 @@ from hraft.simulation.nodes.acknowledged_writes import Outcome
 from hraft.simulation.nodes.faults import CHANGE_SECONDS, slow_jobs, transfer_leadership
 from hraft.simulation.nodes.workload import Workload
 
-#: From the end of all faults until all members are equal. Snapshots may have to be sent.
+#: How long the members may take to reach the same state after all faults have ended. This includes the time to send snapshots.
 SETTLE_SECONDS = 60.0
-#: A write is acknowledged within so many election timeouts.
+#: A write must be acknowledged within this many election timeouts.
 WRITE_TIMEOUTS_COUNT = 5
-#: The same after a crash of the leader, when a new one has to be elected first.
+#: A write must be acknowledged within this many election timeouts if the leader has crashed and a new leader is needed first.
 FAILOVER_TIMEOUTS_COUNT = 10
-#: How long a member loads its first snapshot, in election timeouts, and the maximum for later ones.
+#: In `_check_catch_up`, the lagging member takes this many election timeouts to load its first snapshot.
 LOAD_TIMEOUTS_COUNT = 20
+#: In `_check_catch_up`, the longest time that loading each further snapshot takes.
 LOAD_SECONDS = 5.0
-#: Long enough for all leases to expire.
+#: How long the cluster runs without client requests before the final checks. All leases expire within this time.
 QUIET_SECONDS = 15.0
 _RETRY_SECONDS = 0.1
 _CHECKED_BYTES = 200_000
@@ -41,7 +43,10 @@ _WRITE_INTERVAL_SECONDS = 0.05
 
 
 def check_end(world: CheckedWorld, workload: Workload | None) -> None:
-    """Run all final checks. To be called when the faults are healed and the workload has stopped. Raises Violation."""
+    """Run all final checks, and raise `Violation` if one fails.
+
+    Call this after all faults have ended and the workload has stopped.
+    """
     world.run_until(lambda: is_settled(world), SETTLE_SECONDS, "all members agree")
     if workload is not None:
         for node in world.members():
@@ -64,7 +69,10 @@ def check_end(world: CheckedWorld, workload: Workload | None) -> None:
 
 
 def is_settled(world: CheckedWorld) -> bool:
-    """Return whether there is one leader, known to all members and accepting proposals, and all have applied the whole log."""
+    """Return whether the cluster has fully recovered.
+
+    This requires one leader that accepts proposals. All members must follow this leader, and must have applied the whole log.
+    """
     leader = world.leader()
     if leader is None or not leader.state.is_configuration_committed or leader.state.configuration.learners:
         return False
@@ -82,10 +90,13 @@ def is_settled(world: CheckedWorld) -> bool:
 
 
 def _write_once(world: CheckedWorld, workload: Workload, node: SimulatedNode, name: str, timeouts_count: int) -> None:
-    """Write a value, with retries until the deadline: a slow disk may still cause an election. Raises Violation."""
+    """Write a value through `node`. Raise `Violation` if that takes more than `timeouts_count` election timeouts.
+
+    A failed write is retried, because a slow disk can cause an election even after the faults have ended.
+    """
     deadline, attempts_count = world.clock.now + timeouts_count * world.shape.election_timeout_seconds, 1
     while not _is_written(world, workload, node, f"{name}-{attempts_count}", deadline):
-        if node not in world.members():  # A removal that was requested during the faults has come only now.
+        if node not in world.members():  # The node was removed in the meantime, by a request that was sent during the faults.
             return
         if world.clock.now > deadline:
             raise Violation(
@@ -96,12 +107,13 @@ def _write_once(world: CheckedWorld, workload: Workload, node: SimulatedNode, na
 
 
 def _check_catch_up(world: CheckedWorld, workload: Workload) -> None:
-    """Check that a member can load a snapshot while clients write.
+    """Check that writes continue while a member is slowly loading a snapshot.
 
-    It must not become leader before it has finished. So writes must continue when the leader crashes or transfers its leadership
-    in the meantime.
+    The member must not become leader before it has loaded the snapshot. To test that, the leader crashes or transfers its
+    leadership during the load, and writes must still be acknowledged in time.
     """
-    world.run(CHANGE_SECONDS)  # The members must not change meanwhile, and a removal that was requested earlier may still come.
+    # Wait for any removal that was requested during the faults, because the members must not change during this check.
+    world.run(CHANGE_SECONDS)
     members = world.members()
     if len(members) < max(3, majority_count(len(world.configuration.voters)) + 1):
         return
@@ -109,7 +121,7 @@ def _check_catch_up(world: CheckedWorld, workload: Workload) -> None:
     others = [node for node in members if node is not late]
 
     def is_left_behind() -> bool:
-        late.crash()  # Again, if an earlier fault has scheduled a start.
+        late.crash()  # Crash the node on every call, because an earlier fault may have scheduled its restart.
         return all(node.state.log.base.index > world.disks.expected(late).last_index for node in others)
 
     def has_log() -> bool:
@@ -170,10 +182,12 @@ def _is_written(world: CheckedWorld, workload: Workload, node: SimulatedNode, va
 
 
 def _check_history(world: CheckedWorld, workload: Workload) -> None:
-    """Check that the history is linearizable: all results are those of a store that executes the committed log in order.
+    """Check that the history of client operations is linearizable.
 
-    The log respects real time. A write is appended after all entries that were committed before it was sent, and `check_read`
-    checks the same for reads. `AcknowledgedWrites` compares the results that clients have received with those in the log.
+    The committed log is replayed on a new store, and all results must equal the results of this store. The order of the log also
+    respects real time: a write is always appended after all entries that were committed before the write was sent, and
+    `check_read` checks the same for reads. `AcknowledgedWrites` compares the results that clients have received with the results
+    recorded for the log entries.
     """
     reads = defaultdict(list)
     for index, records in workload.reads:
@@ -191,7 +205,7 @@ def _check_history(world: CheckedWorld, workload: Workload) -> None:
             if found != expected:
                 raise Violation("a result is that of the log", f"entry {entry.index} returned {found}, not {expected}")
             workload.expiring_keys.applied(entry, model)
-            # These checks visit the whole store, so a large one is checked after some commands only.
+            # These checks scan the whole store. So the larger the store is, the more commands are skipped between checks.
             if entry.index % (1 + (model.size_bytes + model.history_bytes) // _CHECKED_BYTES) == 0:
                 check_invariants(model, level)
                 check_restored(model, level)
@@ -230,11 +244,13 @@ def _check_logs(world: CheckedWorld) -> None:
 
 
 def _check_disks(world: CheckedWorld) -> None:
-    """Check what each disk would hold after a power cut now that loses everything without fsync (D14), and with damaged files."""
+    """Check each disk in two situations: after a power cut that loses all unsynced data, and with damaged files."""
     random = world.stream("damage")
     for node in world.nodes.values():
         if node.disk.has_failed and node.instance is not None and node.service.removal is not None:
-            continue  # A job of a node that was removed from the cluster. The node writes nothing more, so it need not stop.
+            # The disk failed in a background job of a node that was removed from the cluster. A removed node writes nothing more,
+            # so it is allowed to keep running after a disk failure.
+            continue
         if node.disk.has_failed:
             raise Violation("a node continued after a disk failure", node.describe())
         world.disks.check_after_power_cut(node)

@@ -1,7 +1,9 @@
-"""Probes: reads, a watch and leases that run beside the workload, each with a check of the guarantee that it relies on.
+"""Reads, a watch and leases that run alongside the main workload, and the checks of their guarantees.
 
-`probe` and `check_read`: a linearizable read includes all earlier commits.
-`Watcher`: a watch delivers every revision once and in order. `LeaseHolder` and `LeaseChecks`: no lease ends before its time.
+- `probe` and `check_read`: a linearizable read includes all earlier commits.
+- `Watcher`: a watch delivers every revision once and in order.
+- `LeaseHolder` and `LeaseChecks`: no lease expires early.
+- `ExpiringKeyChecks`: no key with a time to live expires early.
 """
 
 from __future__ import annotations
@@ -33,7 +35,10 @@ from hraft.simulation.nodes.acknowledged_writes import AcknowledgedWrites, make_
 
 
 def probe(world: CheckedWorld, node: SimulatedNode, level: ReadLevel) -> None:
-    """Read at a risky moment: just after a node was elected, resumed or started."""
+    """Send a read to `node` and check that it is not stale.
+
+    This is called when a stale read is most likely, such as just after the node was elected, resumed or started.
+    """
 
     def read() -> None:
         committed_index = world.commit_index
@@ -48,7 +53,10 @@ def probe(world: CheckedWorld, node: SimulatedNode, level: ReadLevel) -> None:
 
 
 def check_read(read_index: int, node: SimulatedNode, committed_index: int) -> None:
-    """Check a confirmed read. `committed_index` was the commit index when it was sent. Raises Violation."""
+    """Raise `Violation` if a read that `node` has confirmed at `read_index` could return stale data.
+
+    `committed_index` is the commit index of the cluster at the time when the read was sent.
+    """
     if read_index < committed_index:
         detail = f"{node.node_id} reads at {read_index}, but {committed_index} was committed before the request"
         raise Violation("a read sees all that was committed before it", detail)
@@ -64,7 +72,7 @@ _SAME_NODE_CHANCE = 0.8
 
 
 class Watcher:
-    """A watch of the whole store that moves from node to node, and resumes at the revision that it has reached."""
+    """A client that watches the whole store. It switches nodes at random, and resumes after the last revision it received."""
 
     def __init__(self, world: CheckedWorld, name: str) -> None:
         self._world = world
@@ -74,7 +82,7 @@ class Watcher:
         self.changes: list[Change] = []
 
     def start(self) -> None:
-        """Poll for changes until the world ends."""
+        """Poll for changes until the simulation run ends."""
         self._world.clock.schedule(self._random.uniform(*_POLL_SECONDS), None, self._poll)
 
     def _poll(self) -> None:
@@ -98,7 +106,7 @@ class Watcher:
         if self._revision < store.oldest_revision:
             self._world.marks.hit("a watcher was behind the history")
             self._revision = store.revision
-        # A node that lags behind has no new changes yet.
+        # If the node lags behind the watcher's revision, `changes_after` returns nothing.
         for change in store.changes_after(self._revision):
             if change.revision != self._revision + 1:
                 detail = f"{node.node_id} returns revision {change.revision} after {self._revision}"
@@ -109,7 +117,7 @@ class Watcher:
 
 # --- leases -----------------------------------------------------------------------------------------
 
-#: Sends a request to a node.
+#: One step of a `LeaseHolder`: a function that sends a request to the given node.
 _Step: TypeAlias = "Callable[[SimulatedNode], None]"
 _TTLS_SECONDS = (1, 2, 4)
 _THINK_SECONDS = 2.0
@@ -117,31 +125,35 @@ _RESPONSE_TIMEOUT_SECONDS = 3.0
 _PROBE_CHANCE = 0.5
 _KEYS_PREFIX = b"leased/"
 _KEYS_COUNT = 4
-#: The beginning of the command by which the leader ends leases.
+#: The prefix of the encoded command with which the leader expires leases.
 EXPIRY = b'{"op":"lease_expire",'
-#: The same for the time of the store.
+#: The prefix of the encoded command with which the leader advances the time of the store.
 TIME = b'{"op":"time",'
 
 
 class ExpiringKeyChecks:
-    """Checks that no key with a time to live ends early, whichever nodes have led and restarted meanwhile."""
+    """Checks that no key with a time to live expires early, even across leader changes and restarts."""
 
     def __init__(self, world: CheckedWorld, writes: AcknowledgedWrites) -> None:
         self._world = world
         self._writes = writes
         self._fastest_rate = max(1.0, *world.shape.clock_rates)
-        #: When each `AdvanceTime` was committed, by its index.
+        #: The time at which each `AdvanceTime` command was committed, by log index.
         self.committed_at: dict[int, float] = {}
-        #: The leases of such keys, and until when they must exist.
+        #: Each key with a time to live has a lease. This maps the id of each such lease to the lease and to the earliest time at
+        #: which it may expire.
         self._leases: dict[int, tuple[Lease, float]] = {}
 
     def applied(self, entry: Entry, store: KeyValueStore) -> None:
-        """Check a store after each entry of the committed log. Raises Violation."""
+        """Raise `Violation` if applying `entry` to `store` has expired a key too early.
+
+        Call this after each command while the committed log is replayed.
+        """
         before, self._leases = self._leases, {}
         for lease_id in store.leases_after(0):
             lease, (old, until) = store.lease(lease_id), before.pop(lease_id, (None, 0.0))
             if lease is not None and lease.ends_without_keys:
-                if lease is not old and lease.deadline_ms == NOT_STARTED:  # It is new, or renewed.
+                if lease is not old and lease.deadline_ms == NOT_STARTED:  # `entry` has created or renewed the lease.
                     until = max(until, self._writes.began_at(entry.command) + lease.ttl_seconds / self._fastest_rate)
                 self._leases[lease_id] = lease, until
         ended_at = self.committed_at.get(entry.index)
@@ -153,23 +165,26 @@ class ExpiringKeyChecks:
 
 
 class LeaseChecks:
-    """Checks that no lease ends before the time that its holder was promised, and that every lease ends at last."""
+    """Checks that no lease expires earlier than its holder was promised, and that every lease eventually expires."""
 
     def __init__(self, world: CheckedWorld) -> None:
         self._world = world
         self._promised_until: dict[int, float] = {}
         self._ended_at: dict[int, float] = {}
-        #: The clock of a leader may run fast, so that it ends leases earlier.
+        #: The rate of the fastest node clock. A leader whose clock runs fast expires leases early, and the checks allow for that.
         self._fastest_rate = max(1.0, *world.shape.clock_rates)
 
     def promised(self, lease: int, sent_at: float, ttl_seconds: int) -> None:
-        """Record a response that granted a lease `ttl_seconds` from the time of the request. Raises Violation."""
+        """Record that the cluster has granted or renewed `lease` for `ttl_seconds`, counted from the request time `sent_at`.
+
+        Raise `Violation` if the lease has already expired within that time.
+        """
         until = sent_at + ttl_seconds / self._fastest_rate
         self._promised_until[lease] = max(until, self._promised_until.get(lease, 0.0))
         self._check(lease)
 
     def expired(self, entry: Entry) -> list[int]:
-        """Record an entry that ends leases, and return them. Raises Violation."""
+        """Record a log entry that expires leases, and return their ids. Raise `Violation` if a lease has expired early."""
         leases: list[int] = json.loads(entry.command)["leases"]
         for lease in leases:
             self._ended_at.setdefault(lease, self._world.clock.now)
@@ -183,9 +198,10 @@ class LeaseChecks:
             raise Violation("a lease lives for its time to live", f"lease {lease} ended at {ended_at}, promised until {until}")
 
     def check_all_ended(self, store: KeyValueStore) -> None:
-        """Check that no lease and no attached key is left, long after the last renewal. Raises Violation."""
+        """Raise `Violation` if a lease or a key of a `LeaseHolder` still exists. Call this long after the last renewal."""
         leases = store.leases_after(0)
-        # Before feature level 1, a key that is set after the end of its lease stays without one.
+        # If the run began at feature level 0, ignore keys without a lease. At that level, a key that is written after its lease
+        # has expired stays in the store without a lease.
         is_old = self._world.shape.release_level == 0
         keys = [key for key, record in store.range(_KEYS_PREFIX, b"leased0") if record.lease or not is_old]
         if leases or keys:
@@ -193,9 +209,10 @@ class LeaseChecks:
 
 
 class LeaseHolder:
-    """A client that grants a lease, attaches keys, renews the lease a few times, lets it expire, and starts again.
+    """A client that repeatedly creates a lease, attaches keys, renews the lease a few times, and lets it expire.
 
-    Sometimes it sets a key again at the very end of the lease, when some of the keys are already deleted.
+    Sometimes the client overwrites one of the keys just after the lease has expired, when only some of the lease's keys have been
+    deleted.
     """
 
     def __init__(self, world: CheckedWorld, writes: AcknowledgedWrites, leases: LeaseChecks, name: str) -> None:
@@ -205,7 +222,7 @@ class LeaseHolder:
         self._name = name
         self._random: Random = world.stream(f"holder/{name}")
         self._commands_count = 0
-        #: Counts steps. A response to an earlier one is ignored.
+        #: The number of the current step (request). Responses and timeouts of earlier steps are ignored.
         self._step_number = 0
         self._is_stopped = False
         self._lease: int | None = None
@@ -213,7 +230,7 @@ class LeaseHolder:
         self._renewals_left_count = 0
 
     def start(self) -> None:
-        """Grant a new lease after a while."""
+        """Request a new lease after a random delay."""
         self._schedule(self._random.expovariate(1 / _THINK_SECONDS), self._grant)
 
     def stop(self) -> None:
@@ -221,7 +238,7 @@ class LeaseHolder:
         self._is_stopped = True
 
     def probe(self, node: SimulatedNode) -> None:
-        """Renew the lease for the last time, through a node that has just been elected, resumed or started."""
+        """With some probability, renew the lease one last time through `node`, which was just elected, resumed or started."""
         if self._lease is None or node.instance is None or self._is_stopped:
             return
         if self._random.random() < _PROBE_CHANCE:
@@ -231,7 +248,7 @@ class LeaseHolder:
             self._world.clock.schedule(_RESPONSE_TIMEOUT_SECONDS, None, self._timed_out, (self._step_number,))
 
     def lease_ended(self, lease: int) -> None:
-        """Called when the end of a lease is committed."""
+        """Handle the committed expiry of a lease. If it is this client's lease, sometimes overwrite one of its keys at once."""
         if lease == self._lease and self._random.random() < _PROBE_CHANCE:
             self._schedule(0.0, self._set_again)
 
@@ -315,7 +332,7 @@ class LeaseHolder:
     # --- scheduling ------------------------------------------------------------------------------
 
     def _schedule(self, seconds: float, step: _Step) -> None:
-        """Run a step at a random node after so many seconds, and start again if there is no response in time."""
+        """Run `step` at a random node after `seconds`. If no response arrives in time, start over with a new lease."""
         self._step_number += 1
         self._world.clock.schedule(seconds, None, self._choose_node, (self._step_number, step))
         self._world.clock.schedule(seconds + _RESPONSE_TIMEOUT_SECONDS, None, self._timed_out, (self._step_number,))

@@ -1,7 +1,7 @@
-"""Random commands for the key-value store: every command, operation and field, mixed in every way.
+"""Generates random commands for the key-value store, with every command, operation and field in any combination.
 
-The simulator and the tests of the store all draw from here. `test_random_commands.py` fails for anything
-that `hraft.kv.commands` declares and that is never drawn.
+Both the simulator and the tests of the store use this generator. `test_random_commands.py` fails if `hraft.kv.commands` declares
+something that is never generated.
 """
 
 from __future__ import annotations
@@ -47,24 +47,26 @@ from hraft.kv.users import ROLES, Rule, User
 
 KEYS = (b"a", b"a/b", b"a/c", b"b", b"c", b"\xff")
 VALUES = (b"", b"1", b"2", b" -07\n", b"\xfe", b"long" * 50)
-#: The longest time to live that is drawn.
+#: The longest time to live in the generated commands.
 TTL_SECONDS = 4
 _OWNERS = ("", "ada", "web")
 _USERS = ("ada", "web")
 _PASSWORD_HASH = "scrypt$10$1$1$" + "A" * 12 + "$" + "B" * 24
 _TOKEN_HASH = "sha256$" + "0" * 64
-#: The id of no lease and no session.
+#: An id that belongs to no lease and no session.
 _UNKNOWN_ID = 2**40
-#: How many of the last leases, sessions and writes in sessions are used again.
+#: How many of the most recent leases, sessions and session writes are reused in new commands.
 _RECENT_COUNT = 4
 _DEPTH = 2
 
 
 class RandomCommands:
-    """Draws commands for a cluster with the feature level `level`, which may be raised at any time.
+    """Generates random commands that a cluster with the feature level `level` supports.
 
-    Pass each result to `applied`. Then most commands use leases, sessions and revisions that exist, or did a moment ago.
-    Without `sets_time`, the time of the store is left to a leader.
+    The attribute `level` may be increased at any time. Pass the result of each command to `applied`, so that most later commands
+    refer to leases, sessions and revisions that exist or have recently existed.
+
+    If `sets_time` is false, no `AdvanceTime` commands are generated. Use that if a leader advances the time of the store.
     """
 
     def __init__(self, random: Random, keys: Sequence[bytes] = KEYS, level: int = FEATURE_LEVEL, sets_time: bool = True) -> None:
@@ -75,16 +77,17 @@ class RandomCommands:
         self._keys = keys
         self._revision = 0
         self._leases = [_UNKNOWN_ID]
-        #: The last key that got a time to live, and its lease. Both end together and soon, so they are drawn more often.
+        #: The most recent key that got a time to live, and the lease of that key. Commands use these two more often than other
+        #: keys and leases, because they will soon expire together.
         self._expiring_key, self._expiring_lease = keys[0], _UNKNOWN_ID
-        #: The last serial of each session.
+        #: The last serial number that was used in each session, by session id.
         self._serials = {_UNKNOWN_ID: 0}
         self._repeatable: list[Once] = []
-        #: The entry that has last set each user.
+        #: For each user name, the index of the log entry that last set this user.
         self._user_indexes: dict[str, int] = {}
 
     def applied(self, index: int, command: Command, result: Result) -> None:
-        """Use what a command has created from now on."""
+        """Record the result of a command, so that later commands can refer to the lease, session or revision that it created."""
         simple = command.command if isinstance(command, Once) else command
         self._revision = max(self._revision, getattr(result, "revision", 0))
         if isinstance(result, LeaseGranted):
@@ -98,11 +101,18 @@ class RandomCommands:
             self._user_indexes[simple.user.name] = index
 
     def encode(self, command: Command) -> bytes:
-        """Encode a command for this level or a lower one: a program may still use the encoding of an earlier release."""
+        """Encode a command for a random feature level up to `self.level`.
+
+        Lower levels are included because an application may still use the encoding of an earlier release.
+        """
         return encode_command(command, self._random.randint(level_of(command), self.level))
 
     def command(self) -> Command:
-        """Draw any command. Some are writes in a session: new ones, repetitions, and others with a serial that was used."""
+        """Return a random command of any kind.
+
+        Some commands are writes in a session (`Once`). Such a write is either new, or a retry of an earlier write, or a different
+        write that reuses the serial number of an earlier write.
+        """
         random = self._random
         kind = random.random()
         if kind < 0.7 or len(self._serials) == 1:
@@ -117,7 +127,7 @@ class RandomCommands:
         return once
 
     def simple(self) -> Simple:
-        """Draw a command that may be part of a session."""
+        """Return a random command that is not wrapped in `Once`. The caller may wrap it to send it in a session."""
         random, pick = self._random, self._random.choice
         weights: dict[Callable[[], Simple], int] = {
             self._transaction: 50,
@@ -149,7 +159,7 @@ class RandomCommands:
             transaction = self._any_transaction(_DEPTH)
             try:
                 transaction.check()
-            except ValueError:  # It writes a key twice.
+            except ValueError:  # The transaction writes the same key twice, which is invalid.
                 continue
             return transaction
 
@@ -185,7 +195,10 @@ class RandomCommands:
         return self._any_transaction(depth - 1)
 
     def _put(self) -> Put:
-        """Draw each field on its own, also in combinations that the HTTP API refuses: programs can submit them."""
+        """Return a `Put` whose fields are chosen independently of each other.
+
+        The HTTP API rejects some of these combinations, but an application can submit them directly to a node.
+        """
         random, chance = self._random, self._chance
         ttl_seconds = self._ttl_seconds()
         return Put(
@@ -229,7 +242,7 @@ class RandomCommands:
         return self._expiring_lease if self._chance(0.4) else self._recent(self._leases)
 
     def _recent(self, ids: Sequence[int]) -> int:
-        """Draw one of the last ids, mostly the very last."""
+        """Return one of the last few ids in `ids`, usually the very last."""
         return ids[-1] if self._chance(0.7) else self._random.choice(ids[-_RECENT_COUNT:])
 
     def _remember_times_to_live(self, transaction: Transaction, done: Transacted | TransactionDone) -> None:

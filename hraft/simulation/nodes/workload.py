@@ -1,7 +1,8 @@
 """The workload: clients that read and write the key-value store through any node, and check the responses.
 
-A client has one request at a time. After its timeout it continues with the next one, and the old request may still take effect.
-Some clients use a session (exactly once): they retry a write until they have a definite result.
+A client sends one request at a time. If a request times out, the client continues with the next request, and the old request may
+still take effect. Some clients use a session, in which each write is executed exactly once. These clients retry a write until
+they have a definite result.
 """
 
 from __future__ import annotations
@@ -44,9 +45,10 @@ from hraft.simulation.nodes.acknowledged_writes import AcknowledgedWrites, Clien
 from hraft.simulation.nodes.probes import EXPIRY, TIME, ExpiringKeyChecks, LeaseChecks, LeaseHolder, Watcher, check_read, probe
 from hraft.simulation.nodes.random_commands import RandomCommands
 
-#: The kinds of requests, and how often each is chosen. All but "any" have a value that shows which request has written it.
+#: The kinds of requests and their relative frequencies. "any" is a command from `RandomCommands`. All other writes store a value
+#: that identifies the request.
 _WEIGHTS = {"read": 30, "read several": 4, "write several": 5, "compare and set": 8, "write": 18, "any": 35}
-#: Keys of random commands, beside those that the clients read.
+#: Additional keys for `RandomCommands`, which also uses the keys that the clients read.
 _OTHER_KEYS = (b"k0/a", b"k0/b", b"\xff")
 _MANY_KEYS_COUNTS = (50, 500, 3000)
 _RETRY_SECONDS = 0.2
@@ -63,12 +65,15 @@ def _compare_and_set(random: Random, key: bytes, value: bytes, expected: Record 
 
 
 class Workload(Observer):
-    """All clients of a world: some read and write, one watches, and one holds leases. No others may write."""
+    """All clients of a simulation run: several that read and write, one that watches, and one that holds leases.
+
+    No other client may write to the cluster, because each committed command must be traced back to a recorded write.
+    """
 
     def __init__(self, world: CheckedWorld) -> None:
         self._world = world
         self.writes = AcknowledgedWrites(world)
-        #: The reads: the last entry that was applied, and the records of the keys.
+        #: For each completed read, the index of the last entry that the node had applied, and the record of each key.
         self.reads: list[tuple[int, dict[bytes, Record | None]]] = []
         self.watcher = Watcher(world, "w0")
         self.leases = LeaseChecks(world)
@@ -85,7 +90,7 @@ class Workload(Observer):
         self._lease_holder.start()
 
     def stop(self) -> None:
-        """Send no more requests. The current ones continue, and so does the watch."""
+        """Stop sending new requests. Requests in progress and the watch continue."""
         for client in self._clients:
             client.stop()
         self._lease_holder.stop()
@@ -117,10 +122,10 @@ class Workload(Observer):
             if entry.kind is EntryKind.NOOP:
                 for other in self._world.up():
                     if other.role is Role.LEADER and other.state.term < entry.term:
-                        self._probe(other)  # A deposed leader that has not noticed it yet.
+                        self._probe(other)  # A new leader has committed its no-op entry, but `other` still acts as leader.
 
     def _probe(self, node: SimulatedNode) -> None:
-        """Read from a node at once, after a change that might make its answers wrong."""
+        """Send reads to a node at once, after an event such as a restart or an election that could make them stale."""
         if node.instance is not None:
             probe(self._world, node, ReadLevel.LINEARIZABLE)
             if self._world.shape.can_read_by_lease:
@@ -140,21 +145,22 @@ class Client:
         self._random: Random = world.stream(f"client/{name}")
         self._keys = [b"k%d" % number for number in range(world.shape.keys_count)]
         self._commands = RandomCommands(self._random, (*self._keys, *_OTHER_KEYS), level=0, sets_time=False)
-        #: The node that served it last.
+        #: The id of the node that this client prefers for its next request, usually the node that served its last request.
         self._preferred: str | None = None
         self._commands_count = 0
         self._is_stopped = False
-        #: The records that it has read last.
+        #: The records that this client's most recent read returned, by key.
         self._known: dict[bytes, Record | None] = {}
         self._uses_session = self._random.random() < world.shape.exactly_once_share
         self._session: int | None = None
         self._serial = 0
-        # The current request: the write unless it is a read, and the process that it was sent to.
+        # The next fields describe the request in progress. `_write` is None if the request is a read. `_process` is the process
+        # of the node that the request was sent to.
         self._write: ClientWrite | None = None
         self._command: Command = OpenSession()
         self._process: Process | None = None
         self._timeout: DelayedCall | None = None
-        #: Counts attempts. A response to an earlier one is ignored.
+        #: The number of the current attempt. Responses to earlier attempts are ignored.
         self._attempt = 0
 
     def start(self) -> None:
@@ -162,11 +168,11 @@ class Client:
         self._world.clock.schedule(self._random.expovariate(1 / self._world.shape.think_seconds), None, self._begin)
 
     def stop(self) -> None:
-        """Send no more requests. The current one continues."""
+        """Stop sending new requests. The request in progress continues."""
         self._is_stopped = True
 
     def node_died(self, process: Process) -> None:
-        """Handle the end of the connection."""
+        """Handle the crash of a node. If the current request was sent to its `process`, treat that as a lost connection."""
         if process is self._process:
             if self._write is not None:
                 self._writes.failed(self._write, None)
@@ -199,7 +205,10 @@ class Client:
         self._send(node)
 
     def _draw(self, value: bytes) -> Command | None:
-        """Draw a command, or None for a read of one node's state."""
+        """Return a random command, or None if the next request is a read that does not go through the log.
+
+        `value` identifies the request. All write commands store it, except those of the kind "any".
+        """
         random, keys = self._random, self._keys
         is_large = random.random() < self._world.shape.large_share
         [kind] = random.choices(list(_WEIGHTS), list(_WEIGHTS.values()))
@@ -222,7 +231,7 @@ class Client:
         self._process.callLater(0, self._send_read if self._write is None else self._send_write, node, self._attempt)
 
     def _choose_node(self) -> SimulatedNode | None:
-        """Choose a random node, and mostly keep it while it responds."""
+        """Return the node for the next request: usually the preferred node, otherwise a random one. None if all are down."""
         up = self._world.up()
         if not up:
             return None
@@ -238,7 +247,7 @@ class Client:
     def _send_write(self, node: SimulatedNode, attempt: int) -> None:
         write = self._write
         if write is None or attempt != self._attempt:
-            return  # It timed out before it was sent.
+            return  # The request timed out before it was sent.
         is_leader = node.state.leadership is not None
         self._writes.submit(write, node).addCallbacks(
             self._write_done, self._write_failed, callbackArgs=(attempt, write, is_leader), errbackArgs=(attempt, write)
@@ -265,7 +274,8 @@ class Client:
         self._commands.applied(applied.index, command, result)
         if isinstance(result, SessionOpened) and self._uses_session and self._session is None:
             self._session, self._serial = result.client, 0
-        elif isinstance(command, GrantLease) and isinstance(result, LeaseGranted):  # Not in a session: that may be a repetition.
+        # This branch skips a grant in a session (`Once`), whose result may be the stored result of an earlier attempt.
+        elif isinstance(command, GrantLease) and isinstance(result, LeaseGranted):
             self._leases.promised(result.lease, began_at, result.ttl_seconds)
         elif isinstance(result, Written) and isinstance(simple, Compact):
             marks.hit("the history was compacted on request")
@@ -280,7 +290,8 @@ class Client:
 
     def _write_failed(self, failure: Failure, attempt: int, write: ClientWrite) -> None:
         error = failure.value
-        # UpgradeNeeded, which a follower receives as its base class.
+        # If the nodes began at feature level 1, they may reject a command with `UpgradeNeeded`. Test for its base class
+        # `BadCommand`, because a follower that forwards the command receives only the base class.
         if isinstance(error, BadCommand) and self._world.shape.release_level == 1:
             if attempt == self._attempt:
                 self._finish()
@@ -294,7 +305,7 @@ class Client:
             self._retry_or_finish()
 
     def _retry_or_finish(self) -> None:
-        """Schedule another attempt of a write with a serial number. Otherwise continue with the next request."""
+        """Schedule a retry if the current request is a write in a session. Otherwise continue with the next request."""
         if self._write is None or not self._write.is_repeatable or self._is_stopped:
             self._finish()
             return
@@ -305,7 +316,7 @@ class Client:
 
     def _retry(self, attempt: int, write: ClientWrite) -> None:
         if attempt != self._attempt:
-            return  # It timed out in the meantime.
+            return  # The request timed out while the retry was waiting.
         node = self._choose_node()
         if node is None:
             self._retry_or_finish()
@@ -366,7 +377,10 @@ class Client:
 
 
 def _check_earlier_revision(store: KeyValueStore, key: bytes, record: Record | None) -> None:
-    """Check that a read at the revision of a record that a client has read before returns the same record. Raises Violation."""
+    """Check reads of past revisions, using a `record` that a client has read earlier.
+
+    Raise `Violation` unless reading `key` at the record's `mod_revision` returns the same record.
+    """
     if record is not None and store.oldest_revision <= record.mod_revision <= store.revision:
         found = [store.get_at(record.mod_revision, key)]
         found += [each for _, each in at_once(store.range_at(record.mod_revision, key, key + b"\0"))[0]]
