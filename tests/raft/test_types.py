@@ -59,7 +59,7 @@ class ConfigurationTests(TestCase):
             self.assertEqual((["a", "b"], ("c",)), (list(configuration.voters), configuration.replicas))
 
     def test_a_replica_is_a_learner_until_it_is_a_voter(self) -> None:
-        """Or gone; and a voter is not made a learner by asking."""
+        """Removal also ends its role as a replica. A request to turn a voter into a replica is refused."""
         configuration = voters("a").with_learner("b", "b:1").with_learner("c", "c:1", True).with_learner("c", "c:2", True)
         self.assertEqual(("c",), configuration.replicas)
         self.assertEqual(("c",), configuration.with_learner("c", "c:3").replicas)
@@ -90,7 +90,6 @@ class ConfigurationTests(TestCase):
             voters("a").with_learner("b", "b:1").without("a")
 
     def test_members_are_limited(self) -> None:
-        """A cluster has a limit."""
         full = voters(*(f"n{number}" for number in range(MEMBERS_COUNT)))
         with self.assertRaisesRegex(ChangeRefused, f"at most {MEMBERS_COUNT} members"):
             full.with_learner("one more", "one:1")
@@ -117,7 +116,7 @@ class ConfigurationTests(TestCase):
             configuration = changed
 
     def test_invalid_configurations_are_refused(self) -> None:
-        """What comes from a file or a peer is looked at."""
+        """A configuration that comes from a file or a peer must be validated."""
         for wrong in (
             Configuration({"a": "1"}, {"a": "2"}),
             Configuration({"a": "1"}, removed=("a",)),
@@ -141,7 +140,6 @@ class SettingsTests(TestCase):
 
     @pytest.mark.scenario("O12")
     def test_o12_settings_below_1_are_refused(self) -> None:
-        """Nothing of which there must be some can be zero or less."""
         for name in Settings.__struct_fields__:
             with self.subTest(name=name), self.assertRaisesRegex(ValueError, "at least 1, not 0"):
                 Settings(**{name: 0})

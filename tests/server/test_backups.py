@@ -129,7 +129,7 @@ def test_newest_backups_are_kept(scheduled: Scheduled) -> None:
 
 
 def test_no_backup_without_changes(scheduled: Scheduled) -> None:
-    """A quiet night is no failure, and nothing is written again that is there."""
+    """An interval without changes writes no backup, and does not count as a failure."""
     scheduled.hours(2)
     before = scheduled.names()
     scheduled.run = lambda *_: pytest.fail("there is nothing to write")

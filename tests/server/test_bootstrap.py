@@ -74,7 +74,7 @@ class Model:
         return replace(model, crashes_left=self.crashes_left - 1)
 
     def asked(self, number: int, is_lost: bool = False) -> Model:
-        """One question more of the present round; the last makes up the round's verdict."""
+        """Let a node ask the next address of its round. After the last address, it evaluates the answers."""
         place = self.places[number]
         heard = (*place.heard, None if is_lost else self.places[len(place.heard)].view(self.expected_count))
         if len(heard) < self.expected_count:
@@ -229,7 +229,7 @@ TARGETS = Address("a", 1), Address("b", 1)
 
 
 def _not_connected(deferred: Deferred[JoinResponse]) -> None:
-    """What Twisted says of a connection that is cancelled while it is made."""
+    """Fail the request as Twisted does when a connection attempt is cancelled."""
     deferred.errback(ConnectingCancelledError(("b", 1)))
 
 

@@ -188,7 +188,7 @@ class JoinClientTests(SynchronousTestCase):
         found.cancel()
 
     def test_request_has_address_and_id(self) -> None:
-        """And says that its log is empty, so that a wiped disk under an old id can be told (D19)."""
+        """The request also reports an empty log, so that the leader can detect a wiped disk under an old id (D19)."""
         self.member_at(N0)
         self.answers[N0, "/join"] = [JoinResponse(200, {})]
         self.successResultOf(Deferred.fromCoroutine(self.admission.ask_to_join(lambda: True, "c")))
@@ -213,8 +213,11 @@ class JoinClientTests(SynchronousTestCase):
 
     @pytest.mark.scenario("D19", "M20")
     def test_node_that_has_received_entries_does_not_join_as_empty(self) -> None:
-        """A try that was lost on the way back made it a member, and it is fed. It must not go on saying that its log is empty,
-        nor is it the wiped voter that it is taken for, for what it said before: it gave up, and a voter was missing."""
+        """The response to a join is lost, but the node has become a member and receives entries.
+
+        It must stop reporting an empty log. It must also retry if it is rejected as a wiped voter because of its earlier report,
+        or the cluster would lack a voter.
+        """
         self.member_at(N0)
         is_empty = [True, True, False]  # Sent twice, and the second response comes too late.
         self.answers[N0, "/join"] = [
@@ -272,7 +275,7 @@ def _ask_through(dialled: _Dialled, clock: Clock) -> Ask:
 
 @pytest.mark.parametrize("target", ["[::1]:11000", "stack_node1:11000", "ab--cd:11000", "127.0.0.1:11000", "https://[::1]:11000"])
 def test_every_valid_address_can_be_used(target: str) -> None:
-    """The HTTP client once rejected the URL of an IPv6 address and of a host name with an underscore."""
+    """This includes IPv6 addresses, and host names with an underscore."""
     dialled, clock = _Dialled(), Clock()
     ask = _ask_through(dialled, clock)
     answers: list[Any] = []

@@ -36,7 +36,7 @@ class Pipe:
 
 @pytest.fixture
 def pipe() -> Iterator[Pipe]:
-    """One, with its reader gone at the end, so that nothing waits there for ever."""
+    """A `Pipe` whose reading end is closed after the test, so that no write blocks forever."""
     made = Pipe()
     yield made
     os.close(made.reading)
@@ -146,7 +146,7 @@ def test_a_deleted_file_is_created_again(tmp_path: Path) -> None:
 
 
 def test_twisted_writes_text_to_the_log(pipe: Pipe) -> None:
-    """Twisted's log would write bytes to what it does not know."""
+    """Twisted's logger writes bytes to a file that it does not recognize as a text file."""
     assert isinstance(pipe.log, io.TextIOBase)
 
 

@@ -36,7 +36,6 @@ def raft(made: Made) -> tuple[str, ...]:
 
 class OptionTests(TestCase):
     def test_incomplete_tls_options_are_rejected(self) -> None:
-        """Half of it would be less than was meant."""
         for words, message in (
             (("--cert", "a"), "--cert and --key must be used together"),
             (("--client-cacert", "a"), "--client-cacert requires HTTPS"),
@@ -50,7 +49,7 @@ class OptionTests(TestCase):
                 parse(*words, "data")
 
     def test_https_is_advertised_and_expected(self) -> None:
-        """Where others are told, and where a bare target is asked; also with an endpoint string."""
+        """With HTTPS, a node advertises https://, and uses it for --join targets without a scheme. An `ssl:` endpoint counts."""
         for words in (("--cert", "a", "--key", "b"), ("--haddr", "ssl:11000:interface=n1", "--haddr-adv", "n1:11000")):
             settings = parse(*words, "--join", "other:1,http://third:2", "data")
             self.assertTrue(settings.http_address.startswith("https://"), settings)
@@ -154,7 +153,7 @@ class NodeTests(TestCase):
         self.assertIn("--cert: the certificate is valid for elsewhere, not for localhost", line)
 
     def test_own_host_name_is_allowed_with_https(self) -> None:
-        """Or it would take its own clients for a page's victims."""
+        """Otherwise the protection against DNS rebinding would reject the node's own clients."""
         settings = parse(*http(certificates.node("n1.example")), "--haddr", "n1.example:11000", "data")
         self.assertEqual("https://n1.example:11000", settings.http_address)
         self.assertIn("n1.example:11000", Access(Clock(), settings)._own_names())
@@ -166,7 +165,7 @@ class StartTests(TestCase):
         self.folder = tmp_path
 
     def test_bad_certificate_files_stop_the_start_first(self) -> None:
-        """Neither a port nor a directory: the files are the first that is looked at."""
+        """The certificate files are checked before a port is opened or a directory is created."""
         old = certificates.expired("localhost")
         reactor = MemoryReactorClock()
         service = HraftService(reactor, parse(*raft(old), str(self.folder / "data")))

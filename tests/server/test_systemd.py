@@ -30,7 +30,7 @@ class Letters:
 
 
 class NotificationTests(SynchronousTestCase):
-    """What is told, and when, by a clock of the test's."""
+    """Which notifications are sent to systemd, and when, with a fake clock."""
 
     def setUp(self) -> None:
         """A node that waits for the others."""
@@ -43,7 +43,7 @@ class NotificationTests(SynchronousTestCase):
         return supervised
 
     def test_waiting_for_a_quorum_extends_the_start_timeout(self) -> None:
-        """More time is asked for with every look, since a majority may come up hours later; READY is said once it has started."""
+        """Each check extends the timeout, since a majority may come up hours later. READY is sent once the node has started."""
         self.begin()
         self.clock.advance(LOOK_SECONDS)
         self.assertEqual(["EXTEND_TIMEOUT_USEC=30000000\nSTATUS=waits", "EXTEND_TIMEOUT_USEC=30000000"], self.letters.read)
@@ -77,7 +77,7 @@ class NotificationTests(SynchronousTestCase):
         self.assertEqual(1 + 4, self.letters.read.count("WATCHDOG=1"))
 
     def test_failed_node_does_not_notify_the_watchdog(self) -> None:
-        """Else a process whose reactor turns, and whose node is dead, would never be started again."""
+        """Otherwise systemd would never restart a process whose reactor runs but whose node has failed."""
         self.condition = Condition(True, False, "broken")
         self.begin(watchdog_seconds=10)
         self.clock.pump([LOOK_SECONDS] * 40)
@@ -115,7 +115,7 @@ class EnvironmentTests(SynchronousTestCase):
         return listening
 
     def told(self, listening: socket.socket, address: str) -> list[str]:
-        """What a node that has started says there first."""
+        """Start the supervision of a running node, and return the first two notifications on the socket."""
         environment = {"NOTIFY_SOCKET": address, "WATCHDOG_USEC": "2000000", "WATCHDOG_PID": str(os.getpid()), "HOME": "x"}
         supervised = supervision(Clock(), lambda: STARTED, environment)
         self.assertEqual({"HOME": "x"}, environment)
@@ -125,7 +125,7 @@ class EnvironmentTests(SynchronousTestCase):
         return [listening.recv(4096).decode() for _ in range(2)]
 
     def test_socket_in_the_file_system(self) -> None:
-        """Child processes are not to speak for the node, so the variables are taken out."""
+        """The variables are removed from the environment, so that child processes cannot send notifications for the node."""
         folder = tempfile.TemporaryDirectory()  # a socket's path has room for 107 bytes only
         self.addCleanup(folder.cleanup)
         path = f"{folder.name}/notify"

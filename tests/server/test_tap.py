@@ -50,7 +50,7 @@ def made(reactor: Any, *arguments: str) -> Any:
 
 
 class WallClockReactor(MemoryReactorClock):
-    """One that counts time as Twisted's real ones do."""
+    """A fake reactor that uses the wall clock, as Twisted's real reactors do."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -118,7 +118,7 @@ def test_x1_too_late_for_monotonic_time() -> None:
 
 @pytest.mark.scenario("X1")
 def test_x1_real_reactors_use_the_wall_clock() -> None:
-    """Twisted's own count by the very function that hraft looks for; if that changes, this must be seen."""
+    """hraft recognizes a wall-clock reactor by this function. The test fails if Twisted starts to use another one."""
     assert ReactorBase.seconds is wall_clock_seconds
 
 

@@ -17,13 +17,12 @@ from hraft.server.worker import WorkerThread, _Call
 
 
 class PatientReactor:
-    """Calls from threads wait until the test takes them, as a reactor's do."""
+    """A fake reactor that queues calls from threads until the test runs them with `take`."""
 
     def __init__(self) -> None:
         self.calls: SimpleQueue[tuple[Callable[..., Any], tuple[Any, ...]]] = SimpleQueue()
 
     def callFromThread(self, function: Callable[..., Any], *arguments: Any) -> None:
-        """In the thread."""
         self.calls.put((function, arguments))
 
     def take(self) -> None:
@@ -33,7 +32,7 @@ class PatientReactor:
 
 
 class OneThreadTests(SynchronousTestCase):
-    """What blocks, elsewhere."""
+    """Blocking calls run in the worker thread."""
 
     def setUp(self) -> None:
         """A thread that is stopped at the end."""
@@ -80,7 +79,7 @@ class ShortWaitTests(SynchronousTestCase):
     """The reactor thread waits a moment for a result."""
 
     def thread(self, patience_seconds: float, job_seconds: float) -> WorkerThread:
-        """One that has done a job already, which took so long by its clock, as will all others."""
+        """Return a worker that has already measured a job. By its fake clock, each job takes `job_seconds`."""
         clock = [0.0]
 
         def seconds() -> float:

@@ -71,7 +71,7 @@ def test_busy_reactor_gets_most_of_the_interpreter() -> None:
 
 
 def test_background_work_gets_its_share_of_the_interpreter() -> None:
-    """While a client wrote large transactions without a pause, the log grew faster than the snapshot was written."""
+    """Otherwise, under constant large writes, the log would grow faster than the snapshot is written."""
     clocks = work(BackgroundThread, are_others_busy=True, gil_seconds=0.002)
     assert sum(clocks.rests) <= 1.1 * BACKGROUND_REST_RATIO * BURSTS_COUNT * BACKGROUND_BURST_SECONDS
 
@@ -93,7 +93,7 @@ def test_single_request_does_not_compete_with_background_work() -> None:
 
 
 def test_background_work_does_not_pause_while_the_reactor_is_idle() -> None:
-    """A snapshot of a million keys took 5.7 s of CPU time to load, but 30 s to wait for, on a node with nothing else to do."""
+    """Long rests would make an idle node several times slower at loading a large snapshot."""
     clocks = work(BackgroundThread, are_others_busy=False)
     assert set(clocks.rests) == {BACKGROUND_PAUSE_SECONDS}
     assert sum(clocks.rests) <= 0.11 * BURSTS_COUNT * BACKGROUND_BURST_SECONDS
@@ -106,7 +106,7 @@ def test_the_time_is_checked_after_each_item() -> None:
 
 
 def test_pause_after_a_long_item_is_limited() -> None:
-    """A backup is written in the same thread. After 10 s of it, a follower that restored a snapshot waited 30 s more."""
+    """Backups use the same thread. A pause in proportion to a 10 s backup would delay the restore of a snapshot by 30 s."""
     clocks = work(BackgroundThread, are_others_busy=True, item_seconds=10.0, count=1)
     assert sum(clocks.rests) == pytest.approx(BACKGROUND_REST_SECONDS)
 

@@ -38,7 +38,7 @@ RIGHT = basic("ada", "sesame:x")
 
 
 class LoginTests(SynchronousTestCase):
-    """Of one node."""
+    """Logins at a single node."""
 
     def setUp(self) -> None:
         self.clock, self.thread = Clock(), HeldThread()
@@ -57,7 +57,7 @@ class LoginTests(SynchronousTestCase):
         return type(found.value).__name__ if isinstance(found, Failure) else found
 
     def test_passwords_and_tokens(self) -> None:
-        """Each says who asks; a password may have colons in it, and any letters the scheme's name."""
+        """Both identify the user. A password may contain colons, and the name of the scheme is case-insensitive."""
         for header in (RIGHT, RIGHT.replace(b"Basic", b"bAsIc"), b"Bearer token-1", b"bearer  token-2 "):
             self.assertEqual(ADA, self.ask(header), header)
         self.assertEqual(BOB, self.ask(b"Bearer token-3"))
@@ -74,13 +74,13 @@ class LoginTests(SynchronousTestCase):
             self.assertEqual(expected, self.ask(header, f"192.0.2.{number}"), header)
 
     def test_unknown_user_takes_as_long_as_a_known_one(self) -> None:
-        """How long an answer takes must not tell who is a user: there is one hash for each."""
+        """The response time must not reveal which users exist, so each attempt costs one hash."""
         for name in ("ada", "bob", "nobody"):
             self.logins.user_of(basic(name, "wrong"), "192.0.2.1").addErrback(lambda _: None)  # type: ignore[union-attr]
         self.assertEqual(3, self.thread.work())
 
     def test_a_correct_password_is_hashed_once(self) -> None:
-        """What is right is remembered, and those who come meanwhile wait for the same answer."""
+        """A successful login is cached, and concurrent logins with the same password share one hash."""
         asked = [self.logins.user_of(RIGHT, "192.0.2.1") for _ in range(20)]
         self.assertEqual(1, self.thread.work())
         self.assertEqual([ADA] * 20, [self.successResultOf(each) for each in asked])  # type: ignore[arg-type]
@@ -96,7 +96,7 @@ class LoginTests(SynchronousTestCase):
 
     @pytest.mark.scenario("O21")
     def test_o21_users_change(self) -> None:
-        """Who is gone, or has another password, is not known by what was right before; nor by what is being looked at."""
+        """After a user is removed or gets a new password, the old credentials fail, even if they are cached or being checked."""
         self.ask(RIGHT)
         waiting = self.logins.user_of(basic("ada", "sesame:x").replace(b"Basic", b"basic"), "a")
         self.logins.replace({"ada": User("ada", "read", hash_password(b"other", log_n=10))})
@@ -187,7 +187,7 @@ class LoginTests(SynchronousTestCase):
         self.assertEqual([ADA, "LoginNeeded"], [self.ask(RIGHT), self.ask(b"Bearer token-3")])
 
     def test_one_address_and_many_names(self) -> None:
-        """Or one tries all users instead of all passwords; an IPv6 client has many addresses, and is one."""
+        """Failures are also limited per address, or an attacker could try many users. An IPv6 /64 counts as one address."""
         for number in range(FAILED_LOGINS_OF_ADDRESS_COUNT):
             self.assertEqual("LoginNeeded", self.ask(basic(f"u{number}", "x"), f"2001:db8::{number:x}"))
         self.assertEqual("TooManyLogins", self.ask(RIGHT, "2001:db8::ffff"))
@@ -233,7 +233,7 @@ class LoginTests(SynchronousTestCase):
         self.assertEqual(BOB, self.successResultOf(self.logins.user_of(b"Bearer token-3", "c")))  # type: ignore[arg-type]
 
     def test_right_ones_are_no_failures(self) -> None:
-        """Fifty programs at one address that all log in are no attack, though each is counted while it is looked at."""
+        """Many successful logins from one address are not throttled, although each one counts while it is being checked."""
         for number in range(200):
             self.assertEqual(ADA, self.ask(RIGHT.replace(b"Basic ", b"Basic" + b" " * (number + 1))))
 
@@ -251,7 +251,7 @@ class LoginTests(SynchronousTestCase):
 
     @pytest.mark.scenario("O11")
     def test_o11_nothing_secret_is_logged(self) -> None:
-        """A password typed where the name belongs is one, too."""
+        """This includes a password that was typed in place of the user name."""
         wrong = (basic("hunter22", "sesame:y"), basic("ada", "hunter22"), b"Bearer hunter22", RIGHT, b"Basic hunter22")
         for number, header in enumerate(wrong):
             self.ask(header, f"192.0.2.{number}")
@@ -261,7 +261,7 @@ class LoginTests(SynchronousTestCase):
             self.assertNotIn(secret, said)
 
     def test_a_thread_that_fails(self) -> None:
-        """No right and no wrong: ask again."""
+        """If hashing fails, the login is neither accepted nor rejected, and the client is told to retry."""
         self.logins = Logins({"ada": ADA}, lambda *_: maybeDeferred(_broken), self.clock.seconds)
         self.assertEqual("LoginsBusy", self.ask(RIGHT))
         self.assertEqual(1, len(self.flushLoggedErrors(RuntimeError)))

@@ -47,7 +47,7 @@ def save(hard_state: HardState, *given: Entry, truncate_from: int | None = None,
 
 
 def durable(disk: SimulatedDisk, segment_bytes: int = 400, padding_bytes: int = 600) -> Storage:
-    """Small segments, so that little is needed to fill several; padding of more than a sector."""
+    """Return a storage with small segments, so that few saves fill several, and with more than a sector of padding."""
     return Storage(disk, disk.root, CLUSTER, segment_bytes, padding_bytes)
 
 
@@ -71,7 +71,7 @@ def best_luck(low: int, high: int) -> int:
 
 
 def lucks(seeds: int) -> Iterator[Choose]:
-    """Nothing that was not synced survives; all of it; and mixtures."""
+    """Yield the outcomes of a crash: all unsynced data is lost, all of it survives, and a random mix for each seed."""
     yield worst_luck
     yield best_luck
     for seed in range(seeds):
@@ -80,7 +80,7 @@ def lucks(seeds: int) -> Iterator[Choose]:
 
 @dataclass
 class FaultAt:
-    """Has the n-th operation fail, counted from 1; all after it too if it is to last."""
+    """Makes the disk operation with this `number` fail, counted from 1. With `lasts`, all later ones fail too."""
 
     number: int
     problem: int | None = None

@@ -45,7 +45,7 @@ class DirectoryTests(TestCase):
 
     @pytest.mark.scenario("M12")
     def test_a_removal_is_remembered_after_a_restart(self) -> None:
-        """In the next life, too; and a file that does not read is as none, since the others will tell again."""
+        """A damaged removed.json counts as missing, because the other members will report the removal again."""
         directory = self.opened()
         self.assertIsNone(directory.removed_index)
         directory.remember(WHO)
@@ -78,7 +78,10 @@ class DirectoryTests(TestCase):
         self.assertNotIn("start.json", str(caught.exception))
 
     def test_only_certain_marks_of_an_earlier_release_count(self) -> None:
-        """It took a node that had lost its power for a copy. An old copy would vote with its old log."""
+        """An earlier release may have marked a node as a copy after a mere power failure, so that mark is ignored.
+
+        The mark of an old copy still prevents the start, because the copy would vote with its old log.
+        """
         directory, file = self.opened(), self.path / "start.json"
         file.write_text('{"start":7,"copied":"another process is running as node \'n2\', and serves HTTP at h:1"}\n')
         self.assertEqual((8, '{"start":8}\n'), (directory.count_start(2000), file.read_text()))

@@ -120,7 +120,7 @@ class HoleTests(HoleCase):
 
 
 class OrderTests(TestCase):
-    """What has its checksums and yet cannot be: made by hand, since hraft does not write it."""
+    """Logs with valid checksums but an impossible order. The tests build them by hand, since hraft never writes them."""
 
     def refused(self, message: str, *batches: bytes, name: str = segment_name(1, 1), **others: bytes) -> None:
         files = {f"node/log/{name}": b"".join(batches)}
@@ -174,7 +174,7 @@ class OrderTests(TestCase):
 
     @pytest.mark.scenario("D10", "X3")
     def test_any_content_is_one_clear_error(self) -> None:
-        """Whatever stands in the file is one typed error, at once and without a large allocation: no number is trusted."""
+        """Invalid content raises a typed error at once. No number in the file is trusted, so none causes a large allocation."""
         sound = encode_batch(2, HardState(1, None), None, ())
         lines = (
             b"[" * 100_000,
@@ -246,7 +246,7 @@ class FormatTests(TestCase):
 
     @pytest.mark.scenario("D9")
     def test_a_save_that_would_leave_a_gap_is_refused(self) -> None:
-        """A log with a gap would be refused at the next start, so it is refused now: the mistake is near."""
+        """The next start would refuse a log with a gap. Refusing the save reports the bug where it happens."""
         disk = built()
         storage = durable(disk)
         storage.recover()

@@ -61,7 +61,6 @@ class ChoiceTests(TestCase):
         self.assertEqual({**files, "node/snapshots/README": b"hello"}, disk.contents())
 
     def test_a_snapshot_of_another_cluster_or_name_is_not_used(self) -> None:
-        """A sound file under another snapshot's name, or of another cluster, is not what it seems."""
         files = built(4)
         for data, message in (
             (files[OLDER], "contains the snapshot 0+4-0+1.jsonl"),

@@ -80,7 +80,7 @@ class Connection:
         self.client_wire.abortConnection()
 
     def vanish(self) -> None:
-        """The cable is pulled: neither end hears anything any more, nor that it does not."""
+        """Simulate a pulled cable: no more data arrives, and neither end is notified."""
         self.client_wire.is_stuck = self.server_wire.is_stuck = True
 
 
@@ -209,7 +209,7 @@ class PeersTestCase(SynchronousTestCase):
 
 
 class Stranger(Protocol):
-    """Whoever dials the raft port and writes what it likes."""
+    """A raw connection to the Raft port, over which a test can send any bytes."""
 
     def __init__(self) -> None:
         self.received = b""
@@ -231,7 +231,7 @@ class Stranger(Protocol):
 
 
 def stranger_at(network: Network, node: Node, host: str = "10.6.6.6") -> tuple[Stranger, Connection]:
-    """Dial a node without any manners."""
+    """Open a raw connection to a node, without sending a hello."""
     server = node.transport.factory.buildProtocol(Host(host))
     assert server is not None
     stranger = Stranger()

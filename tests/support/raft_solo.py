@@ -1,4 +1,4 @@
-"""One node alone on the stage: the test plays its peers, its disk and its clock, and sees every message it sends."""
+"""A single Raft node in isolation: the test simulates its peers, disk and clock, and sees every message that it sends."""
 
 from __future__ import annotations
 
@@ -71,9 +71,9 @@ def of_kind(sent: list[Sent], kind: type[Kind], to: str | None = None) -> list[K
 
 
 class Solo:
-    """`n1`, with `saves` deciding whether its disk works at once or only on `save()`.
+    """The Raft node `n1`. If `saves` is true, its saves complete at once; otherwise only when the test calls `save()`.
 
-    It has been there for long, and heard of no leader, unless it is `fresh`.
+    Unless it is `fresh`, the node begins as if it had received nothing from a leader for an election timeout.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""What the tests of users share: one of each kind, what each says, and a site that knows them."""
+"""Shared by the tests of users: one user of each kind, their Authorization headers, and a site with these users."""
 
 from __future__ import annotations
 

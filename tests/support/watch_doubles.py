@@ -69,7 +69,7 @@ def told(data: bytes, form: Form = Form.EVENTS) -> list[tuple[int, list[str]]]:
 
 
 def expected(changes: list[Change], sees: Callable[[bytes], bool] = lambda key: True) -> list[tuple[int, list[str]]]:
-    """The same from the store's own history."""
+    """Return the given changes of the store's history in the format of `told`, limited to the keys that `sees` accepts."""
     seen = []
     for one in changes:
         events = [
@@ -133,7 +133,7 @@ class FakeStream:
 
 
 class TurningClock(Clock):
-    """A clock that can let a single turn of the reactor pass, in which nothing runs that was only asked for in it."""
+    """A clock whose `turn` runs one reactor iteration: the calls that are due, but not the calls that they schedule."""
 
     def turn(self) -> None:
         for call in [call for call in self.calls if call.getTime() <= self.seconds()]:

@@ -339,7 +339,7 @@ class Client:
 
 
 class _TlsTransport(_Transport):
-    """Lost only after the call that ends it, as every socket is; TLS relies on that."""
+    """A transport that is disconnected only after the closing call has returned, like a real socket. TLS relies on that."""
 
     is_ending = False
 
@@ -599,7 +599,7 @@ class WireTestCase(SynchronousTestCase):
         return reply.json()
 
     def refused(self, status: int, code: str, method: str, path: str, body: bytes | None = None, **headers: str) -> Any:
-        """The problem, which must be as all are."""
+        """Send a request, check that it fails with this status and code, and return the problem document."""
         reply = self.ask(method, path, body, **headers)
         self.assertEqual((status, code), (reply.status, reply.json()["code"]), reply.body)
         self.assertEqual("application/problem+json", reply.headers["content-type"])

@@ -1,4 +1,4 @@
-"""Our client against our web: what one says the other understands, word for word. What each does by itself is tested with it."""
+"""The real client against the real HTTP API: each understands the other. Both also have tests of their own."""
 
 from __future__ import annotations
 

@@ -115,7 +115,7 @@ class PairsTests(TestCase):
             self.assertLess(len(encode_command(command)), ENTRY_BYTES // 2)
 
     def test_too_many_keys(self) -> None:
-        """One request with 100,000 keys took 2 s of CPU time on every node, in one reactor turn, and deposed the leader."""
+        """A request with 100,000 keys would block the reactor of every node for about 2 s, and depose the leader."""
         allowed = {str(number): "" for number in range(SET_KEYS_COUNT)}
         self.assertIsInstance(parse_pairs(json.dumps(allowed).encode()), SetMany)
         with self.assertRaises(TooManyKeys) as raised:

@@ -210,7 +210,7 @@ class FeedTests(SynchronousTestCase):
         self.assertEqual([], self.clock.getDelayedCalls())
 
     def test_viewers_are_limited(self) -> None:
-        """Dashboards left open must not take the connections of those who ask."""
+        """Dashboards that are left open must not use up the connections of other clients."""
         pages = [FakePage(self.feed) for _ in range(2)]
         problem = self.assertRaises(Problem, self.feed.check)
         self.assertEqual((429, "too_many_streams"), (problem.status, problem.members["code"]))
@@ -354,7 +354,7 @@ class EventsTests(SynchronousTestCase):
         self.assertIn(b'"removed_index":7', self.ask().received())
 
     def test_one_that_hangs_up_is_forgotten(self) -> None:
-        """The timer that tears down this test would be left."""
+        """No timer is left after the client has disconnected."""
         client = self.ask()
         client.hang_up()
         self.assertEqual([], self.served.clock.getDelayedCalls())

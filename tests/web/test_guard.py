@@ -101,7 +101,7 @@ class RefusalTests(SynchronousTestCase):
             self.assertEqual(400, GuardedSite().ask(method, target, body, "web").status, target)
 
     def test_too_many_failed_logins_return_429(self) -> None:
-        """429 with when to come back; others go on, and so does who was known."""
+        """The response has Retry-After, and health checks still work."""
         site = GuardedSite()
         wrong = [{"Authorization": "Basic " + b64encode(b"admin:%d" % number).decode()} for number in range(99)]
         for number in range(FAILED_LOGINS_OF_USER_COUNT):
@@ -111,7 +111,7 @@ class RefusalTests(SynchronousTestCase):
         self.assertEqual(200, site.ask("GET", "/livez").status)
 
     def test_clients_behind_a_proxy_are_counted_separately(self) -> None:
-        """Is counted as who he is, where --haddr is a haproxy: endpoint: one client behind it must not lock out all others."""
+        """With a `haproxy:` endpoint in --haddr, logins count by the client's own address, so one cannot lock out the others."""
         site, peers = GuardedSite(), []
         self.patch(site.logins, "check", lambda header, address, peers=peers: peers.append(address) or USERS["reader"])
         transport = StringTransport(peerAddress=IPv4Address("TCP", "127.0.0.1", 5))
@@ -149,7 +149,6 @@ class WaitingTests(SynchronousTestCase):
             client.hang_up()
 
     def test_a_request_is_dropped_if_its_client_disconnects(self) -> None:
-        """Is not answered, and nothing is done for it."""
         slow = HeldThread()
         site = GuardedSite(run_in_thread=slow)
         for target in ("/v1/kv/web/a", "/v1/watch"):
@@ -172,7 +171,7 @@ class WaitingTests(SynchronousTestCase):
 
 
 class OwnerTests(SynchronousTestCase):
-    """Whose leases and sessions are."""
+    """Who owns leases and sessions."""
 
     def test_the_creator_becomes_the_owner(self) -> None:
         """In the log, and so on every node and in every backup."""
@@ -209,7 +208,7 @@ class ChangeTests(SynchronousTestCase):
 
     @pytest.mark.scenario("O21")
     def test_o21_a_watch_ends_with_its_users_rights(self) -> None:
-        """Or it would go on telling; whose rights are as they were watches on."""
+        """Otherwise it would keep revealing changes. The watches of unchanged users continue."""
         for changed in (None, User("web", "write", tokens=USERS["web"].tokens, rules=(Rule(b"web/x", "write"),))):
             site = GuardedSite()
             web, writer = (site.begin("GET", "/v1/watch?prefix=web/", None, who) for who in ("web", "writer"))
@@ -219,7 +218,7 @@ class ChangeTests(SynchronousTestCase):
             writer.hang_up()
 
     def test_the_next_request_is_another_users(self) -> None:
-        """On the same connection: each says who asks."""
+        """Each request on a connection is authenticated separately."""
         site = GuardedSite()
         client = site.begin("GET", "/key/other/a", None, "writer")
         self.assertIn(b"SECRET", client.received())
@@ -231,7 +230,7 @@ class ChangeTests(SynchronousTestCase):
 
     @pytest.mark.scenario("O11")
     def test_o11_functions_see_no_secret(self) -> None:
-        """What answers, and may say what it was asked, is given who asks and not how that was proved."""
+        """A handler, which may log its request, gets the user name but not the credentials."""
         seen: list[Any] = []
         site = GuardedSite()
 

@@ -74,7 +74,7 @@ class HostTests(SynchronousTestCase):
         self.assertEqual(200, asked(Hosts(allowed=("*",)), "GET", host="anything.example")[0])
 
     def test_with_users_any_name_will_do(self) -> None:
-        """A browser gives no page's secret to another; but configured names are still enforced."""
+        """A browser does not send one site's credentials to another site. Configured host names are still enforced."""
         self.assertEqual(200, GuardedSite().ask("GET", "/key/a", None, "writer", Host="hraft.example").status)
         named = GuardedSite(hosts=Hosts(allowed=("a.example",), has_users=True))
         self.assertEqual(403, named.ask("GET", "/key/a", None, "writer", Host="hraft.example").status)

@@ -29,7 +29,7 @@ class IdempotencyTests(ApiTestCase):
         self.assertEqual((b"2", 2), (record.value, record.version))
 
     def test_refusals_state_the_outcome(self) -> None:
-        """Each says what is known of the write: a number used twice was a mistake, a forgotten client may have been served."""
+        """A reused serial is "not done". With an expired session the outcome is "unknown", since the write may have been done."""
         self.answered(self.post(b'{"a":"1"}', "7/1"), 200)
         for body, key, status, code, outcome in (
             (b'{"a":"2"}', "7/1", 422, "serial_reused", "not done"),
@@ -47,7 +47,7 @@ class IdempotencyTests(ApiTestCase):
         self.assertEqual(("serial_expired", "unknown"), (problem["code"], problem["outcome"]))
 
     def test_invalid_keys_are_refused(self) -> None:
-        """Taken for none, it would leave the client without what it asked for."""
+        """Ignoring an invalid key would silently remove the protection against duplicate writes."""
         for key in ("", "7", "7/0", "0/1", "7/1, 7/2", "7/-1", "x/1", "7/1/1", "7/" + "1" * 19):
             _response, problem = self.refused(self.post(b'{"a":"1"}', key), 400)
             self.assertEqual(("bad_idempotency_key", "not done"), (problem["code"], problem["outcome"]))

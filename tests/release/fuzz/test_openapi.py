@@ -36,7 +36,7 @@ class DescriptionTests(WireTestCase):
                 self.assertTrue(operation["summary"])
 
     def test_every_code_is_there(self) -> None:
-        """Programs are written by it."""
+        """Client programs are written against the error codes in the document."""
         text = str(self.document)
         for code in ("key_not_found", "condition_failed", "lease_not_found", "too_many_keys", "too_stale", "compacted"):
             self.assertIn(code, text)
@@ -49,7 +49,6 @@ class DescriptionTests(WireTestCase):
         self.assertEqual([], schemas["PutBody"].get("required", []))
 
     def test_all_references_resolve(self) -> None:
-        """No schema is named that is not there."""
         named = set(re.findall(r"#/components/schemas/(\w+)", str(self.document)))
         self.assertEqual(set(), named - set(self.document["components"]["schemas"]))
 
@@ -98,7 +97,7 @@ class ConformanceTests(TestCase):
     """schemathesis sends requests that the document allows, and many that it does not."""
 
     def test_responses_conform_to_the_document(self) -> None:
-        """No defect, no status and no type that the document does not know, and no answer of another shape."""
+        """There is no server error, and each status, content type and body matches the OpenAPI document."""
         import schemathesis
         from schemathesis import checks as known
 

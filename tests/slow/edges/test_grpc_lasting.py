@@ -181,7 +181,7 @@ class HistoryTests(LastingTestCase):
         self.assertEqual([1], [len(each.events) for each in self.responses(self.number)])
 
     def test_what_may_have_changed(self) -> None:
-        """The change at the start revision counts, and a missing key or a range may have had any."""
+        """These watches fail as compacted: one that starts at the key's last change, one of a missing key, and one of a range."""
         self.assertTrue(self.is_compacted(b"quiet", start_revision=2))
         self.assertTrue(self.is_compacted(b"missing", start_revision=3))
         self.assertTrue(self.is_compacted(b"quiet", range_end=b"r", start_revision=3))

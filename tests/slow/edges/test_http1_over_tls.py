@@ -55,7 +55,7 @@ class TlsAloneTests(TestCase):
         self.addCleanup(lambda: self.assertEqual([], self.served.clock.getDelayedCalls()))
 
     def test_a_client_that_never_reads(self) -> None:
-        """Nor says its last word, for which TLS would wait for ever: it is cut off."""
+        """TLS would wait forever for the client to confirm the shutdown, so the connection is aborted after a timeout."""
         self.client.transport.is_slow_to_close = self.client.transport.is_slow_to_send = True
         self.served.node.put(Set(b"k", b"x" * 50_000))
         self.client.send(get("/key/k") * 10)

@@ -22,7 +22,7 @@ from tests.support.requirements import needs
 
 
 class EndingTests(SynchronousTestCase):
-    """When nothing that is known may be trusted any more."""
+    """`end_at_once` ends the process after a fatal error, such as a disk failure."""
 
     def test_end_at_once(self) -> None:
         """One line on stderr, a status that is not 0, and no other code runs."""
@@ -88,7 +88,7 @@ class MemoryTests(SynchronousTestCase):
     """Full collections of garbage are pauses for every client: they may not grow with what a node holds."""
 
     def test_garbage_collection_skips_objects_of_the_start(self) -> None:
-        """Tens of milliseconds, again and again, for modules and classes that never go. In a process of its own."""
+        """Otherwise each full collection spends tens of milliseconds on modules and classes that are never freed."""
         script = (
             "import gc, hraft.server.tap; from hraft.server.process import settle_memory; settle_memory()\n"
             "print(gc.get_freeze_count() > 10_000, len(gc.get_objects()) < 1000, gc.get_threshold()[:2])"
@@ -98,7 +98,7 @@ class MemoryTests(SynchronousTestCase):
 
     @needs("glibc", platform.libc_ver()[0] == "glibc", "other C libraries have no such habit")
     def test_free_memory_is_returned_to_the_system(self) -> None:
-        """Or a node keeps the room of its log for ever, once a snapshot has replaced it. In a process of its own."""
+        """Otherwise a node would keep the memory of its log forever, after a snapshot has replaced the log."""
         script = (
             "from pathlib import Path; from hraft.server.process import return_memory; return_memory()\n"
             "def pages(): return int(Path('/proc/self/statm').read_text().split()[1])\n"
@@ -120,7 +120,10 @@ class FilesTests(SynchronousTestCase):
     """How many files may be open decides how many clients a node can take."""
 
     def limits_after(self, wanted_count: int, soft: int, hard: int) -> list[int]:
-        """In a process of its own, for a hard limit that was lowered stays so."""
+        """Return the usable files and the soft and hard limits after `allow_files`.
+
+        This runs in a subprocess, because a lowered hard limit cannot be raised again.
+        """
         code = (
             "import resource, sys; from hraft.server.process import files_count\n"
             "from hraft.operating_system.processes import allow_files\n"
@@ -172,7 +175,6 @@ class ReactorStallsTests(TestCase):
         self.assertAlmostEqual(0.4 - 2 * TICK_SECONDS, self.stalls.stalled_seconds)
 
     def test_regular_ticks_are_no_stalls(self) -> None:
-        """A figure that is never nought tells nothing."""
         self.run_smoothly()
         self.assertEqual(0, self.stalls.stalls_count)
         self.assertAlmostEqual(0.0, self.stalls.longest_seconds)

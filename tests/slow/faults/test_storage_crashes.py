@@ -28,7 +28,11 @@ from tests.storage.storage_samples import (
 
 
 def run_until_power_cut(number: int) -> tuple[SimulatedDisk, int] | None:
-    """Live through the story until the n-th operation; return the disk and how many steps were acknowledged, -1 before any."""
+    """Run the steps of `STORY`, and cut the power at the disk operation with this number.
+
+    Return the disk and the number of acknowledged steps, which is -1 if the first recovery did not finish. Return None if all
+    steps finished before the power cut.
+    """
     disk = SimulatedDisk(fault=FaultAt(number))
     count = -1
     try:
@@ -55,7 +59,7 @@ def cuts() -> list[tuple[int, SimulatedDisk, int]]:
 
 
 class CrashTests(TestCase):
-    """D13 in the way of ALICE: what was not synced is lost, kept, torn and mixed."""
+    """Crash tests in the style of the tool ALICE (D13): unsynced data is lost, kept, torn or reordered."""
 
     @classmethod
     def setUpClass(cls) -> None:

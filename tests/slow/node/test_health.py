@@ -64,7 +64,7 @@ class MemberStatusTests(MemberStatusCase):
         self.assertEqual({}, dict(follower.member_views()))
 
     def test_malformed_status_responses(self) -> None:
-        """Are of a later release's making, and no defect."""
+        """They are ignored without an error, because a later release may send another format."""
         follower = self.cluster.followers()[0]
         follower.transport.call = lambda to, request: succeed(ClusterView(b'{"members":1}'))  # type: ignore[method-assign]
         follower.service.request_member_views()

@@ -28,7 +28,7 @@ class JoiningTests(JoiningCase):
         self.cluster.run_until(lambda: len(self.voters()) == 3, "promoted")
 
     def test_a_join_is_not_confirmed_before_it_is_committed(self) -> None:
-        """A voter of a configuration that is only appended may turn out never to have been one."""
+        """A configuration that is appended but not committed can still be rolled back."""
         newcomer = self.newcomer()
         self.cluster.join(newcomer)
         self.cluster.run_until(lambda: len(self.voters()) == 3, "promoted")
@@ -40,7 +40,7 @@ class JoiningTests(JoiningCase):
 
 
 def test_a_replica_with_a_new_disk_is_fed_again() -> None:
-    """Its join was confirmed, but it received nothing while the same leader led."""
+    """A replica that joins again with an empty disk receives the log again, without a change of the leader."""
     cluster = Cluster().bootstrap(3)
     replica = cluster.member("replica")
     replica.start()

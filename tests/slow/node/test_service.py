@@ -20,7 +20,7 @@ class WriteTests(ThreeNodes):
 
     @pytest.mark.scenario("C6")
     def test_no_hint_without_a_leader(self) -> None:
-        """A leader that has not been heard for an election timeout is one no longer."""
+        """After an election timeout without a message from the leader, a follower reports no leader."""
         self.isolate(self.follower)
         self.cluster.run(3 * ELECTION_TIMEOUT_SECONDS)
         self.assertIsNone(self.follower.service.leader())
@@ -75,7 +75,7 @@ class FailOverTests(ThreeNodes):
         self.assertGreaterEqual(store.revision, acknowledged)  # type: ignore[attr-defined]
 
     def test_the_same_seed_gives_the_same_run(self) -> None:
-        """Nothing in the service draws lots or looks at a clock of its own."""
+        """The service uses no randomness and no clock other than those that it is given."""
 
         def run(seed: int) -> list[object]:
             cluster = Cluster(seed).bootstrap(3)  # Without faults, which may depose a leader during a join.

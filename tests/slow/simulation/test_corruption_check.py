@@ -21,7 +21,7 @@ CHECKED = Precautions(check_interval_seconds=5.0, release="1")
 
 
 def spoil(member: Member, value: bytes = b"spoilt") -> None:
-    """As a bit that has flipped in memory, or on a disk before a restart."""
+    """Corrupt a value in the member's store, as a flipped bit in memory or on disk would."""
     store = member.service.state_machine
     assert isinstance(store, KeyValueStore)
     store._keyspace.table.remove(b"a", b"b")
@@ -80,7 +80,7 @@ class CorruptionCheckTests(TestCase):
             self.assertEqual(["state"] if member is other else [], failed)
 
     def test_a_differing_leader_is_detected(self) -> None:
-        """It asks, and is found all the same."""
+        """The leader runs the comparison itself, and still reports its own state as the differing one."""
         leader = self.cluster.the_leader()
         spoil(leader)
         self.assertEqual((leader.node_id,), self.until_all_know().members)
@@ -169,7 +169,7 @@ class CorruptionCheckTests(TestCase):
         self.assertEqual([None] * 3, self.alarms())
 
     def test_releases_are_not_compared(self) -> None:
-        """Their lines may read differently for the same state, so nothing follows from a difference."""
+        """Different releases may serialize the same state differently, so different hashes prove nothing."""
         other = self.cluster.followers()[0]
         other.crash()
         other.start(precautions=Precautions(check_interval_seconds=5.0, release="2"))
@@ -179,7 +179,7 @@ class CorruptionCheckTests(TestCase):
         self.assertEqual([None] * 3, self.alarms())
 
     def test_other_lines_of_one_release_are_not_compared(self) -> None:
-        """A node that was built before the history was left out hashes it, too."""
+        """Builds of one release may hash different data, for example with or without the history."""
         other = self.cluster.followers()[0]
         running = other.service._runtime
         assert running is not None
@@ -189,7 +189,7 @@ class CorruptionCheckTests(TestCase):
         self.assertEqual([None] * 3, self.alarms())
 
     def test_a_malformed_verdict(self) -> None:
-        """It is of a later release's making, and changes nothing."""
+        """It is ignored, because a later release may send another format."""
         other = self.cluster.followers()[0]
         running = other.service._runtime
         assert running is not None
@@ -215,7 +215,7 @@ class TwoMembersTests(TestCase):
 
 class HashingTests(TestCase):
     def test_an_index_that_is_past(self) -> None:
-        """A member that cannot go back says so, and one that a snapshot took past it as well."""
+        """A member answers "passed" if it is already beyond the requested index, also if a snapshot made it skip that index."""
         cluster = Cluster(seed=2, precautions=CHECKED, snapshot_policy=EAGER).bootstrap(3)
         slow = cluster.followers()[0]
         running = slow.service._runtime

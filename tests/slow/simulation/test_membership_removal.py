@@ -27,7 +27,7 @@ class RemovalTests(SynchronousTestCase):
 
     @pytest.mark.scenario("M12")
     def test_a_removed_node_is_notified_and_refuses_requests(self) -> None:
-        """Not even what it has: that grows old without a sign. Writes, reads and changes say why, and at which entry."""
+        """Its data would become stale unnoticed. Writes, reads and membership changes fail with the index of the removal."""
         waiting = Outcome(self.node2.service.propose(set_command("a", "1")))
         index = self.remove("node2")
         self.cluster.run_until(lambda: self.node2.service.removal is not None, "it is told", 5.0)
@@ -119,7 +119,7 @@ class ReapingTests(SynchronousTestCase):
         self.assertEqual(3, len(self.voters(patient)))
 
     def test_silent_members_are_removed_one_at_a_time(self) -> None:
-        """Two of five: after the first is gone, three of four carry the second."""
+        """Two of five voters are down. After the first removal, three of four voters are a majority for the second."""
         cluster = self.reaping(5)
         for node_id in ("node3", "node4"):
             cluster.members[node_id].crash()

@@ -132,7 +132,7 @@ class TakingTests(Snapshots):
 
     @pytest.mark.scenario("D1")
     def test_a_snapshot_that_cannot_be_synced_stops_the_node(self) -> None:
-        """Nothing is known any more of what that disk keeps."""
+        """After a failed fsync, the content of the disk is unknown."""
 
         def failed(*arguments: object) -> None:
             raise StorageFailed("fsync: EIO")
@@ -361,7 +361,7 @@ class SendingTests(Snapshots):
 
     @pytest.mark.scenario("S13")
     def test_two_snapshots_in_short_order(self) -> None:
-        """While the first is being installed a second one must wait: a save installs what it names, nothing else."""
+        """A second snapshot waits while the first is installed, so that a save installs exactly the snapshot that it names."""
         self.leave_behind()
         self.late.start()
         late = self.late.service._runtime

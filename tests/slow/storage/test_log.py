@@ -56,7 +56,7 @@ class FlipTests(TestCase):
 
     @pytest.mark.scenario("D8", "D9")
     def test_a_flipped_bit_is_never_unnoticed(self) -> None:
-        """A flipped bit before the last save is refused; one in it is refused too, or takes it for torn, and says so."""
+        """A flipped bit before the last save is refused. One in the last save is refused, or reported as a torn write."""
         files = built(padding_bytes=20, given=FEW_SAVES).contents()
         self.assertEqual(2, len(files))
         last = sorted(files)[-1]

@@ -31,7 +31,7 @@ from tests.storage.storage_samples import (
 
 
 def sweep(problem: int, lasts: bool, reads_too: bool) -> list[str]:
-    """Live through the story once for every operation that can fail; return what the failures were."""
+    """Run the steps of `STORY` once for each disk operation, which fails with this errno. Return the failed operations."""
     happened: list[str] = []
     number = 1
     while True:

@@ -25,7 +25,7 @@ from tests.storage.storage_samples import (
 
 
 class StorageLives(RuleBasedStateMachine):
-    """Every rule keeps what Raft keeps: committed entries are not truncated, terms rise, a snapshot covers what is committed."""
+    """The rules keep Raft's invariants: committed entries stay, terms only rise, and snapshots cover committed entries."""
 
     @initialize(segment_bytes=st.sampled_from((1, 300, 2000)), padding_bytes=st.sampled_from((0, 1, 700)))
     def start(self, segment_bytes: int, padding_bytes: int) -> None:
@@ -116,7 +116,7 @@ class StorageLives(RuleBasedStateMachine):
             assert essence(self.model.recover()) == essence(found)
 
     def teardown(self) -> None:
-        """What lies on disk is also no more than what a reader without a snapshot to lean on can read."""
+        """Check that the log on disk can also be read without a snapshot."""
         if hasattr(self, "disk"):
             read_log(self.disk, "node/log", 0)
 

@@ -137,7 +137,7 @@ class StatusRouteTests(ApiTestCase):
 class RemovedNodeTests(ApiTestCase):
     @pytest.mark.scenario("M12")
     def test_a_removed_node_refuses_requests_with_the_reason(self) -> None:
-        """Not even a stale read, a write, a join or a watch; but how it is, it tells."""
+        """It refuses even stale reads, as well as writes, joins and watches. It still reports its status."""
         self.node.removal = NodeRemoved(17)
         for method, path in (
             ("GET", "/key/a"),

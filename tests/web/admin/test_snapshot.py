@@ -52,7 +52,7 @@ class BackupTests(BackupCase):
         self.assertIn(b"meanwhile", self.body(client)[0])
 
     def test_cut_off_from_the_others(self) -> None:
-        """No backup rather than an old one that says nothing of it."""
+        """Without a quorum the backup fails, because it could be outdated without any sign of that."""
         client = self.served.connect()
         client.send(b"GET %b HTTP/1.1\r\nHost: h\r\n\r\n" % PATH.encode())
         self.node.asked[0].answer.errback(ReadFailed("no quorum"))
@@ -89,7 +89,7 @@ class BackupTests(BackupCase):
         self.assertFalse(unchunked(client.transport.value().partition(b"\r\n\r\n")[2])[1])
 
     def test_a_stop_aborts_the_download(self) -> None:
-        """A slow client does not keep it, and does not get an end that looks like one."""
+        """A slow client does not delay the stop, and its response is visibly incomplete."""
         self.fill()
         client = self.connect_slow()
         drained: list[None] = []

@@ -141,7 +141,7 @@ class WriteErrorTests(ApiTestCase):
 
     @pytest.mark.scenario("C4", "C5")
     def test_an_unknown_outcome_has_no_retry_after(self) -> None:
-        """No Retry-After: doing it twice may be wrong, and only the client knows."""
+        """A retry could execute the write twice, and only the client can decide whether that is safe."""
         response, problem = self.fails_with(OutcomeUnknown("not committed within 10 s"), 503)
         self.assertEqual("unknown", problem["outcome"])
         self.assertIsNone(response.headers.getRawHeaders("Retry-After"))

@@ -108,7 +108,7 @@ class ReadTests(WireTestCase):
         self.assertEqual(first, self.refused(410, "compacted", "GET", f"/v1/kv/a?revision={first - 1}")["oldest_revision"])
 
     def test_a_missing_key_is_an_error(self) -> None:
-        """Not an empty value: it may have one."""
+        """An empty value cannot stand for a missing key, because a key may have an empty value."""
         self.refused(404, "key_not_found", "GET", "/v1/kv/b")
         self.refused(404, "key_not_found", "GET", "/v1/kv/b?raw&level=stale")
 
@@ -167,14 +167,13 @@ class ReadTests(WireTestCase):
             self.assertEqual((200, b"value of " + key), (reply.status, reply.body), path)
 
     def test_invalid_keys_are_refused(self) -> None:
-        """What cannot be a key is not looked up."""
         self.refused(400, "bad_key", "GET", "/v1/kv/")
         self.refused(400, "bad_key", "PUT", "/v1/kv/", b"x")
         self.refused(400, "bad_key", "GET", "/v1/kv/" + "a" * 1025)
         self.assertEqual([], self.node.asked)
 
     def test_invalid_parameters_are_refused(self) -> None:
-        """It would be missed by who sent it, so it is named and refused."""
+        """Ignoring a parameter would mislead the client, so the error names it."""
         for path, word in (
             ("?levle=stale", "levle"),
             ("?recurse", "/v1/kv?prefix="),
@@ -195,7 +194,7 @@ class ReadTests(WireTestCase):
         self.refused(400, "bad_request", "GET", "/v1/kv/a", If_None_Match="2")
 
     def test_methods_and_paths(self) -> None:
-        """405 says what is allowed; errors below /v1 are as all answers are."""
+        """A 405 lists the allowed methods. Errors below /v1 have the same standard headers as other responses."""
         reply = self.ask("POST", "/v1/kv/a", b"")
         self.assertEqual((405, "DELETE, GET, HEAD, PUT"), (reply.status, reply.headers["allow"]))
         self.refused(405, "method_not_allowed", "PATCH", "/v1/kv", b"")
@@ -253,7 +252,7 @@ class WriteTests(WireTestCase):
         self.assertEqual(("/w==", "/g=="), (problem["current"]["key_base64"], problem["current"]["value_base64"]))
 
     def test_unknown_conditions_are_refused(self) -> None:
-        """A condition that was passed over would be a write that should not have been."""
+        """Ignoring a condition could execute a write that the client wanted to prevent."""
         for name, value in (
             ("If_Match", 'W/"3"'),
             ("If_Match", "3"),
@@ -284,7 +283,7 @@ class WriteTests(WireTestCase):
             self.assertEqual(200, self.ask(method, path, b'{"a":"1"}', Content_Range="bytes 4-9/10").status)
 
     def test_delete(self) -> None:
-        """One that is not there is an error here, unlike under /key; with a condition it is the condition that failed."""
+        """Deleting a missing key returns 404, unlike under /key. With a condition, it returns 412."""
         self.put("a", b"1")
         self.assertIsNone(self.refused(412, "condition_failed", "DELETE", "/v1/kv/b", If_Match="*")["current"])
         self.refused(412, "condition_failed", "DELETE", "/v1/kv/a", If_Match='"9"')

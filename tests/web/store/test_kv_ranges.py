@@ -99,7 +99,6 @@ class ListingTests(WireTestCase):
         self.assertEqual(200, self.reply().status)
 
     def test_contradictory_parameters_are_refused(self) -> None:
-        """What contradicts itself means something else than it says."""
         for query in ("prefix=a&start=b", "prefix=a&end=b", "start=b&end=b", "start=c&end=b", "key=a"):
             self.refused(400, "bad_request", "GET", f"/v1/kv?{query}")
         for query in ("limit=0", "limit=10001", "limit="):

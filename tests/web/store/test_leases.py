@@ -15,14 +15,12 @@ from tests.support.web_doubles import FakeLeaderHint, WireTestCase
 
 class LeaseTests(WireTestCase):
     def test_grant_returns_the_lease_and_its_location(self) -> None:
-        """Made, and where it is."""
         reply = self.ask("POST", "/v1/leases", b'{"ttl":60}')
         self.assertEqual((201, {"id": 1, "ttl": 60}, "/v1/leases/1"), (reply.status, reply.json(), reply.headers["location"]))
         expected = {"id": 1, "ttl": 60, "remaining": 30.0, "keys": [], "keys_count": 0}
         self.assertEqual(expected, self.answered(200, "GET", "/v1/leases/1"))
 
     def test_an_invalid_ttl_is_refused(self) -> None:
-        """A time that is none makes no lease."""
         for ttl in (b"0", b"31536001", b"1.5", b'"1"', b'1,"x":1', b"[" * 10**5, b""):
             self.refused(400, "bad_body", "POST", "/v1/leases", b'{"ttl":%b}' % ttl)
         for body in (b"", b"{}", b"60"):
@@ -37,7 +35,7 @@ class LeaseTests(WireTestCase):
             self.assertEqual("not done", self.refused(429, "too_many_leases", "POST", "/v1/leases", b'{"ttl":60}')["outcome"])
 
     def test_a_keep_alive_that_is_not_confirmed(self) -> None:
-        """Nothing was prolonged, and the client gets an error: it is a write, if one without an entry."""
+        """The error has the outcome "not done": a renewal counts as a write, although it has no log entry."""
         self.served.lease_clock.keep_alive = lambda lease: fail(ReadFailed("the leader changed"))  # type: ignore[method-assign]
         self.assertEqual("not done", self.refused(503, "read_failed", "POST", "/v1/leases/1/keepalive")["outcome"])
 
@@ -49,7 +47,7 @@ class LeaseTests(WireTestCase):
         self.refused(404, "lease_not_found", "POST", "/v1/leases/2/keepalive")
 
     def test_keys_of_a_lease_are_listed_in_order(self) -> None:
-        """Those that end with it, in order; not as many as it likes."""
+        """The list is limited to one page, but `keys_count` counts all keys."""
         self.node.put(GrantLease(60))
         self.node.put(Transaction(then=(Put(b"b", b"", 1), Put(b"a", b"", 1), Put(b"\xff", b"", 1))))
         lease = self.answered(200, "GET", "/v1/leases/1")
@@ -99,7 +97,6 @@ class LeaseTests(WireTestCase):
         self.assertEqual(0, self.node.state_machine.count())
 
     def test_lease_ids_are_numbers(self) -> None:
-        """A lease is a number."""
         for name in ("x", "0", "-1", "1.0", "9" * 19):
             for method, path in (("GET", ""), ("DELETE", ""), ("POST", "/keepalive")):
                 self.refused(400, "bad_request", method, f"/v1/leases/{name}{path}")
@@ -108,7 +105,7 @@ class LeaseTests(WireTestCase):
 
 class SessionTests(WireTestCase):
     def test_open_and_close(self) -> None:
-        """A client's name is a text, for it is part of one."""
+        """The client id is a string in JSON, because it becomes part of the Idempotency-Key header."""
         self.assertEqual({"client": "1"}, self.answered(201, "POST", "/v1/sessions"))
         self.answered(200, "PUT", "/v1/kv/a", b"1", Idempotency_Key="1/1")
         self.assertEqual({"client": "1"}, self.answered(200, "DELETE", "/v1/sessions/1"))
@@ -141,14 +138,14 @@ class SessionTests(WireTestCase):
             self.refused(422, "serial_reused", "PUT", "/v1/kv/x", b"", Idempotency_Key=f"1/{serial}")
 
     def test_a_failed_condition_is_an_answer(self) -> None:
-        """Done again, it might succeed: and the client that received a failure would be wrong."""
+        """A retry gets the stored failure. Executing it again might succeed, and contradict the first response."""
         self.node.put(OpenSession())
         self.refused(412, "condition_failed", "PUT", "/v1/kv/a", b"1", If_Match="*", Idempotency_Key="1/1")
         self.node.put(Set(b"a", b"0"))
         self.refused(412, "condition_failed", "PUT", "/v1/kv/a", b"1", If_Match="*", Idempotency_Key="1/1")
 
     def test_a_session_that_closes_itself(self) -> None:
-        """A client's last write may be to say goodbye: that ends the session, and no node."""
+        """A session can be closed by a write of that same session, without crashing the node."""
         self.node.put(OpenSession())
         self.answered(200, "DELETE", "/v1/sessions/1", Idempotency_Key="1/1")
         self.refused(409, "session_expired", "DELETE", "/v1/sessions/1", Idempotency_Key="1/1")

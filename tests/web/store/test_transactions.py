@@ -154,7 +154,7 @@ class TransactionTests(WireTestCase):
         self.assertEqual(1, self.node.state_machine.revision)
 
     def test_invalid_transactions_are_refused(self) -> None:
-        """Half understood, it would be half done."""
+        """A transaction that is only partly understood must not be partly executed."""
         target = {"key": "a", "target": "version"}
         for body in (
             b"",

@@ -110,7 +110,7 @@ class StreamTests(WatchTestCase):
         self.assertEqual([{"type": "progress", "revision": 1}], messages(self.received(client)))
 
     def test_head_has_no_body(self) -> None:
-        """And is over at once."""
+        """The response ends at once, and leaves no watcher."""
         client = self.ask("/v1/watch?key=a", method="HEAD")
         head, _, body = client.received().partition(b"\r\n\r\n")
         self.assertIn(b"200 OK", head)
@@ -147,7 +147,7 @@ class BeginningTests(WatchTestCase):
         self.assertEqual([], self.node.asked)
 
     def test_a_node_that_lags_finds_out(self) -> None:
-        """A client that comes from a node that was further is not refused."""
+        """A watch from a revision that this node has not applied yet waits until the node has caught up."""
         client = self.served.connect()
         client.send(get("/v1/watch?since=1"))
         self.node.change(put("a"), put("b"))
@@ -178,7 +178,7 @@ class BeginningTests(WatchTestCase):
         self.refused("/v1/watch", 405, "method_not_allowed", method="DELETE")
 
     def test_a_compacted_revision_is_refused(self) -> None:
-        """With the revision from which on it is not: the client must read the keys again."""
+        """The error has the oldest available revision. The client must read the keys again."""
         self.node.state_machine = KeyValueStore(StoreLimits(history_events_count=2))
         self.node.change(*(put("a", str(number)) for number in range(5)))
         self.assertEqual(3, self.refused("/v1/watch?since=2", 410, "compacted")["oldest_revision"])
@@ -282,7 +282,7 @@ class EndTests(WatchTestCase):
         self.assertEqual(0, self.watchers())
 
     def test_within_a_message_there_is_no_other(self) -> None:
-        """The connection breaks, so that no client takes half a change for a whole one."""
+        """A stop in the middle of a message aborts the connection, so that no client takes half a change for a whole one."""
         client = self.watch()
         client.transport.is_slow_to_send = True
         self.node.change(put_many(**{f"k{number}": "x" * 1000 for number in range(500)}))
@@ -302,7 +302,7 @@ class EndTests(WatchTestCase):
         self.assertEqual("producing", client.transport.producerState)
 
     def test_a_late_snapshot(self) -> None:
-        """The store was replaced by one that does not know how it came about."""
+        """The watch ends as compacted if a snapshot replaces the store, and its history lacks the changes in between."""
         client = self.watch()
         self.node.state_machine = store(*(put("a", str(number)) for number in range(5)), remembers_count=2)
         self.node.change()

@@ -23,7 +23,6 @@ class DeliveryTests(HubTestCase):
             self.assertEqual({"type": "progress", "revision": revision}, first)
 
     def test_sends_only_new_changes(self) -> None:
-        """And nothing of what was."""
         change(self.watched.store, put("a"))
         stream = self.watched.watch()
         self.watched.change(put("a", "2"), put("b"))
@@ -156,7 +155,7 @@ class SlowTests(HubTestCase):
         self.assertEqual(1, len(self.watched.hub._groups))
 
     def test_a_mark_may_be_one_too_many(self) -> None:
-        """A client that reads nothing although nothing happens receives no old messages when it reads again."""
+        """Progress messages alone can fill a client's buffer. When the client reads again, it gets only the new change."""
         change(self.watched.store, put("a"), put("b"))
         slow = self.watched.watch(room_bytes=60)
         self.watched.clock.pump([1.0] * 16)
@@ -306,7 +305,7 @@ class EndTests(HubTestCase):
         return self.assertRaises(Problem, self.watched.hub.check, since).members["code"]
 
     def test_a_closed_watcher_is_removed_at_once(self) -> None:
-        """In step, behind, or full; also while others are being served."""
+        """Whether it is up to date, catching up or stalled, and also while the hub is sending to other watchers."""
         change(self.watched.store, *(put("a") for _ in range(5)))
         gone = [self.watched.watch(), self.watched.watch(since=0), self.watched.watch(room_bytes=1)]
         last = self.watched.watch()
@@ -317,7 +316,7 @@ class EndTests(HubTestCase):
         self.assertEqual(1, len(self.watched.hub))
 
     def test_a_closed_watcher_gets_no_history(self) -> None:
-        """It was about to be."""
+        """The watcher is removed while its history is still waiting to be sent."""
         change(self.watched.store, put("a"))
         gone, other = self.watched.watch(since=0), self.watched.watch(since=0)
         assert gone.watcher is not None

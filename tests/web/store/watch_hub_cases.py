@@ -12,7 +12,7 @@ A_KEY, PREFIX = WatchFilter(b"a", None), WatchFilter(b"b/", prefix_end(b"b/"))
 
 
 class HubTestCase(SynchronousTestCase):
-    """Timers of the hub belong to its watchers: there are none without."""
+    """Checks after each test that the hub has no timers left once all watchers are removed."""
 
     def setUp(self) -> None:
         self.watched = Watched()

@@ -15,7 +15,7 @@ from tests.support.web_doubles import FakeApplied, post
 class DisconnectTests(SiteTestCase):
     @pytest.mark.scenario("C7")
     def test_a_client_that_hangs_up_ends_its_wait(self) -> None:
-        """Nothing leaks, nothing is logged, and what becomes of the write is not the connection's business."""
+        """The pending request to the node is cancelled, and no error is logged."""
         self.node.at_once = False
         self.client.send(post(b'{"a":"b"}'))
         [asked] = self.node.asked

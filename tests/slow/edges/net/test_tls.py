@@ -43,8 +43,10 @@ def signed_by_openssl(folder: Path, extensions: str) -> certificates.Made:
 )
 @needs_posix
 def test_only_certificates_of_nodes_open_the_raft_port(tmp_path: Path, extensions: str, is_nodes: bool) -> None:
-    """A client's certificate of the same authority once did: its owner could write without a password. Nor does a node start with
-    a certificate that the others would reject."""
+    """With a client certificate of the same authority, its owner could otherwise write without a password.
+
+    A node also refuses to start with a certificate that the other nodes would reject.
+    """
     usual = certificates.node("localhost")
     node = of_node(usual.certificate, usual.key)
     made = signed_by_openssl(tmp_path, extensions)

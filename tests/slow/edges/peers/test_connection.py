@@ -15,7 +15,7 @@ from tests.support.fake_network import hello_bytes, stranger_at
 class StrangerTests(StrangerCase):
     @pytest.mark.scenario("O10", "O6")
     def test_connections_are_limited(self) -> None:
-        """And a peer always finds a place among any number of strangers: it says hello at once, and they never do."""
+        """A peer can connect despite any number of unidentified connections, because it sends its hello at once."""
         said = self.network.node("n2")
         said.transport.set_peers({"n1": "n1:1"})
         self.network.flush()
@@ -38,7 +38,10 @@ class StrangerTests(StrangerCase):
 
     @pytest.mark.scenario("O10")
     def test_repeated_hellos_do_not_fill_the_port(self) -> None:
-        """Of a peer's connections all but the newest and the liveliest give way; not to an endless row of peers, though."""
+        """At the limit, a peer keeps only its newest and its most active connection.
+
+        If each connection belongs to a different peer, new connections are refused.
+        """
         accepted = self.node.transport._accepted
         peer, _ = stranger_at(self.network, self.node)
         peer.write(hello_bytes(node_id="n2"))

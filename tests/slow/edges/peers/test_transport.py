@@ -21,7 +21,7 @@ from tests.support.fake_network import hello_bytes, stranger_at
 class HostilePeerTests(HostilePeerCase):
     @pytest.mark.scenario("O10")
     def test_random_bytes_cause_no_unhandled_error(self) -> None:
-        """Bytes of chance, and good messages with bytes of chance in them: nothing escapes, nothing stays open for ever."""
+        """Valid messages with random bytes changed cause no logged error."""
         chance = random.Random(7)
         good = [encode_message(TimeoutNow(3)), encode_message(AppendEntriesResponse(1, True, 2)), hello_bytes()]
         good.append(serialized({b"_command": b"ForwardReadIndex", b"_ask": b"5"}))

@@ -224,7 +224,7 @@ class SafetyTests(TestCase):
             world.messages.message_sent(self.follower, Envelope(node_id, "y", RequestVoteResponse(50, True)))
 
     def test_vote_counts_after_a_later_term(self) -> None:
-        """A vote that is sent after its voter has seen a later term still counts (seed 610859)."""
+        """A vote that is sent after its voter has seen a later term still counts."""
         world, node_id = self.cluster._world, self.follower.node_id
         self.disk.hard_state = HardState(51, None)
         world.messages.message_sent(self.follower, Envelope(node_id, "x", RequestVoteResponse(50, True)))

@@ -35,7 +35,7 @@ def test_everything_declared_is_drawn():
 
 
 def test_a_new_field_is_missed():
-    """Otherwise the test above would pass for ever."""
+    """`declared` finds a new command and its field. Otherwise the test above could never fail."""
 
     class Later(Put, frozen=True):
         delta: int = 0

@@ -137,7 +137,7 @@ class ModelTests(WireTestCase):
 
 
 def _plain(result: dict[str, Any]) -> Any:
-    """What the model says of it."""
+    """Convert the result of an operation to the form that the model returns."""
     if "put" in result:
         return result["put"]["version"]
     if "delete" in result:

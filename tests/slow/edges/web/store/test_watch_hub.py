@@ -29,7 +29,7 @@ class SlowTests(HubTestCase):
         return encode_slowly
 
     def test_large_values_take_many_turns(self) -> None:
-        """Changes are counted, but their values have to be encoded, for each watcher that begins in the past."""
+        """Encoding large values takes time even for few changes, so the work is spread over several reactor iterations."""
         clock, value = self.watched.clock, "x" * 100_000
         changes = [put(f"k{number}", value) for number in range(30)]
         change(self.watched.store, *changes)
