@@ -1,6 +1,13 @@
 """Deterministic simulation of a whole cluster in one thread: real nodes on a simulated clock, network and disk.
 
-`machine` is the simulator, and can be read alone. `checks` observes its worlds, and `hosting` runs asyncio programs in them.
-`nodes` has the worlds that judge the nodes, and `clients` those that judge the real client. `result` is the result of any world.
-`__main__` runs worlds from seeds, and `cluster` is for tests of applications.
+The code calls one simulation run a "world". A seed determines everything that happens in it.
+
+- `machine` is the simulator itself. It can be read without the other packages.
+- `checks` observes a simulation run, and checks the safety properties.
+- `hosting` runs asyncio programs inside a simulation.
+- `nodes` has the simulation runs that test the nodes.
+- `clients` has the simulation runs that test the real client.
+- `result` defines the result of both kinds of run.
+- `__main__` is the command that starts runs from seeds.
+- `cluster` is the simulated cluster that applications use in their own tests.
 """

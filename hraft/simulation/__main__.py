@@ -1,6 +1,6 @@
-"""`python -m hraft.simulation`: run simulated worlds from seeds, and reduce a failing world to a smaller one.
+"""`python -m hraft.simulation`: run simulations from seeds, and shrink a failing simulation to a smaller one.
 
-docs/testing.md#simulated-worlds has examples.
+The code calls one simulation run a "world". docs/testing.md#simulated-worlds has examples.
 """
 
 from __future__ import annotations
@@ -33,11 +33,12 @@ from hraft.simulation.result import WorldResult
 
 EXIT_FAILED = 1
 EXIT_USAGE = 64
-#: Fewer worlds may miss a coverage mark by chance.
+#: With at least this many seeds, the command fails if a coverage point (a rare situation) was never reached. Fewer seeds may miss
+#: one by chance.
 SEEDS_FOR_ALL_MARKS_COUNT = 200
 #: The interval between progress lines if the output is not a terminal.
 PROGRESS_INTERVAL_SECONDS = 60.0
-#: The value of --clients without a count.
+#: The value that argparse stores if `--clients` is passed without a count. It selects simulations with real clients.
 _REAL_CLIENTS = object()
 
 
@@ -63,7 +64,8 @@ def run(selection: Selection) -> WorldResult:
         check_end(world, workload)
     except Violation as violation:
         rule, detail = violation.rule, violation.detail
-    except Exception:  # Raised by a call into hraft outside of any event.
+    # This exception comes from a direct call into hraft. `World` turns exceptions in simulated events into a Violation.
+    except Exception:
         rule, detail = "unhandled exception", traceback.format_exc()
     return WorldResult(
         selection=selection,
@@ -80,7 +82,7 @@ def run(selection: Selection) -> WorldResult:
 
 
 def run_quietly(selection: Selection | Plan) -> WorldResult:
-    """Run one world without the log output of its nodes."""
+    """Run one simulation, and discard the log output of its nodes."""
     _discard_logs()
     return client_worlds.run(selection) if isinstance(selection, Plan) else run(selection)
 
@@ -103,10 +105,11 @@ def shrink(
     worlds_count: int = _WORLDS_COUNT,
     report: Callable[[WorldResult], None] = lambda result: None,
 ) -> WorldResult:
-    """Return the smallest world found that breaks the same rule: with fewer faults, nodes and clients, and less time.
+    """Search for a smaller simulation that violates the same rule as `failure`, and return the smallest result found.
 
-    A greedy search over at most `worlds_count` worlds. Another shape makes another world, so it tries a few seeds for each.
-    `report` is called with each smaller failure.
+    Smaller means fewer kinds of faults, fewer nodes, fewer clients or less simulated time. The search is greedy, and runs at most
+    `worlds_count` simulations. Changing any parameter changes the whole course of a run, so each candidate is tried with several
+    seeds. `report` is called with each smaller failure that is found.
     """
     best, left = failure, worlds_count
     while True:
@@ -129,7 +132,7 @@ def shrink(
 
 
 def _smaller(failure: WorldResult) -> Iterator[Selection]:
-    """Yield selections that are one step smaller, beginning with the largest steps."""
+    """Yield variants of the failed run's parameters, each reduced in one respect. The largest reductions come first."""
     selection, shape = failure.selection, failure.shape
     assert isinstance(selection, Selection)
     if selection.seconds > _SHORTEST_SECONDS:
@@ -182,7 +185,7 @@ def parser() -> argparse.ArgumentParser:
 
 
 def selection_for(seed: int, options: argparse.Namespace) -> Selection | Plan:
-    """Return the selection of a seed with the overrides of the command line."""
+    """Return the parameters of the simulation for `seed`, with the overrides from the command line applied."""
     if options.clients is _REAL_CLIENTS:
         return draw_plan(seed)
     kinds = options.faults and tuple(kind for kind in options.faults.split(",") if kind != "none")
@@ -237,9 +240,10 @@ def _run_many(options: argparse.Namespace, out: TextIO) -> int:
 
 
 def _results(options: argparse.Namespace, begin: float) -> Iterator[WorldResult]:
-    """Run worlds in parallel, and yield each result.
+    """Run simulations in parallel processes, and yield each result.
 
-    With --twice, both runs of a seed are submitted together. They probably run in two processes, with different string hashes.
+    With --twice, both runs of a seed are submitted together. They then probably run in different processes, which have different
+    string hashes, so comparing them reveals a dependence on hash order.
     """
     deadline = float("inf") if options.minutes is None else begin + 60 * options.minutes
     last = float("inf") if options.seeds is None and options.minutes is not None else options.first + (options.seeds or 1)
@@ -281,7 +285,7 @@ def _line(result: WorldResult) -> str:
 
 
 def failure_text(result: WorldResult) -> str:
-    """Return the last events before a failure, the rule that was broken, and the command that repeats it."""
+    """Return a failure report: the last events, the rule that was violated, and the command that reproduces the failure."""
     return (
         f"\n{result.last_events}\n\nseed {result.selection.seed} failed: {result.rule}\n{result.detail}\n\n"
         f"to repeat: {result.selection.command()}\n"
@@ -289,12 +293,16 @@ def failure_text(result: WorldResult) -> str:
 
 
 class Summary:
-    """The results of many worlds, which should reach the coverage marks `names`."""
+    """Accumulates the results of many simulation runs.
+
+    `names` lists the coverage points (rare situations) that the runs together are expected to reach.
+    """
 
     def __init__(self, names: Sequence[str] = NAMES) -> None:
         self._names = names
         self.worlds_count = 0
-        #: By seed, to compare both runs of the same seed (X5).
+        #: The trace hash of each seed's first run. A second run of that seed must have the same hash, which shows that the
+        #: simulation is deterministic.
         self._trace_hashes: dict[int, str] = {}
         self.repeated_count = 0
         self.failures: list[WorldResult] = []
@@ -304,7 +312,10 @@ class Summary:
         self.marks: Counter[str] = Counter()
 
     def add(self, result: WorldResult) -> WorldResult | None:
-        """Add the first or second run of a world. Return the failure if it is a new one."""
+        """Add the result of a seed's first or second run. Return the result if it is a new failure, otherwise None.
+
+        A second run counts as a new failure only if its trace differs from that of the first run.
+        """
         seed = result.selection.seed
         if seed not in self._trace_hashes:
             self._trace_hashes[seed] = result.trace_hash
@@ -353,7 +364,8 @@ class Summary:
 
 
 if __name__ == "__main__":
-    # Worker processes cannot import functions from `__main__`, so run those of the module under its own name.
+    # Worker processes cannot import functions from a module named `__main__`. So import this module again under its full name,
+    # and run that copy.
     from hraft.simulation import __main__ as command
 
     sys.exit(command.main())

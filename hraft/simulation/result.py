@@ -1,4 +1,4 @@
-"""The result of one world, of either kind."""
+"""The result of one simulation run, whether it tests the nodes or the real client."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from hraft.simulation.machine.shape import Selection, Shape
 
 @dataclass(frozen=True, slots=True)
 class WorldResult:
-    """The result of one world. `rule` names the rule that was broken; it is empty if all checks have passed."""
+    """The result of one simulation run. `rule` names the rule that was violated, and is empty if all checks passed."""
 
     selection: Selection | Plan
     shape: Shape

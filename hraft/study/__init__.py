@@ -1,24 +1,26 @@
-"""The real Raft core under the hand of a student or a test: nothing happens unless a step says so.
+"""`hraft study`: a student or a test drives the real Raft core by hand, with commands ("steps") such as `timeout n1`.
 
-clients    the writes that wait for an answer
+Nothing happens in the cluster unless a step causes it.
+
+clients    the simulated clients, whose writes wait for a response
 cluster    the nodes with their disks and messages, and the checks of Raft's guarantees
-harm       a cluster that lacks a rule, and what goes wrong in it
-legend     explanations of the notation, each at its first use
-notation   messages and logs as text
-page/      a recording as one HTML page
-recording  a run as frames, and the times of its messages
-rules      the rules that `--without` can remove
-stage      the steps on the real core, such as `timeout n1`
-steps      the language of steps, which `hraft.lab` shares
-stories/   steps with comments. Indented lines are what happened, which the tests compare
-views      what the steps, the table and the page need from a cluster
+harm       a cluster with one rule of Raft removed, which reports the resulting safety violations
+legend     explanations of the notation, each shown when its notation first appears
+notation   formats messages and logs as text
+page/      renders a recording as one HTML page
+recording  records a run as one frame for each step, with the times of its messages
+rules      the rules of Raft that `--without` can remove
+stage      runs the steps on the real Raft core
+steps      the step parser and the network steps, which `hraft.lab` also uses
+stories/   example scenarios: steps with comments. Indented lines are the expected output, which the tests check
+views      the cluster interface that the steps, the table of nodes and the HTML page use
 """
 
 from __future__ import annotations
 
 from importlib.resources import files
 
-#: The stories that teach Raft, in the order of learning.
+#: The names of the stories (example scenarios) that teach Raft, in the order in which a student should read them.
 LESSONS = (
     "election",
     "replication",
@@ -35,7 +37,10 @@ LESSONS = (
 
 
 def stories() -> dict[str, str]:
-    """Return the text of each story by its name, the lessons first. The first line says what to notice."""
+    """Return the text of each story (example scenario) by name, with those in `LESSONS` first.
+
+    The first line of each story tells the reader what to look out for.
+    """
     paths = sorted((files(__name__) / "stories").iterdir(), key=lambda path: path.name)
     texts = {path.name.removesuffix(".txt"): path.read_text("utf-8") for path in paths if path.name.endswith(".txt")}
     return {name: texts[name] for name in (*LESSONS, *texts)}

@@ -1,4 +1,7 @@
-"""The clients of a play: each waits until its node has applied the entry at the index of its write."""
+"""The simulated clients of `hraft study`.
+
+A client sends a write to one node, and gets its response when that node applies the entry at the write's log index.
+"""
 
 from __future__ import annotations
 
@@ -8,26 +11,29 @@ from hraft.raft.types import Entry, EntryId
 
 
 class Clients:
-    """The writes that wait for an answer, and those that were confirmed."""
+    """Tracks the writes that are waiting for a response, and the writes that were acknowledged."""
 
     def __init__(self) -> None:
-        #: The word of each write, by its node and its entry.
+        #: The pending writes. Maps (node name, entry id) to the word that the client wants to write.
         self.waiting: dict[tuple[str, EntryId], str] = {}
-        #: The node that has confirmed a write, by its entry.
+        #: The acknowledged writes. Maps the entry id of each write to the node that acknowledged it.
         self.confirmed: dict[EntryId, str] = {}
-        #: Gets a line for each answer.
+        #: A callback that receives a line of output for each response to a client.
         self.tell: Callable[[str], object] = lambda line: None
 
     def wait(self, name: str, entry_id: EntryId, word: str) -> None:
-        """Note that a node has appended a write."""
+        """Record that the node `name` has appended a write to its log, and that the client is waiting for the response."""
         self.waiting[name, entry_id] = word
 
     def refuse(self, name: str, word: str, reason: str) -> None:
-        """Tell a client that its write has failed."""
+        """Report that the node `name` responds to a client's write with a failure."""
         self.tell(f"{name} tells its client: {word} is not written, because {reason.replace('this node', name)}")
 
     def applied(self, name: str, entry: Entry) -> None:
-        """Answer the clients of a node whose writes this entry decides."""
+        """Respond to the clients of the node `name` that wait for the index of `entry`, which the node has just applied.
+
+        A write has succeeded if `entry` is that write's own entry. It has failed if another entry took its index.
+        """
         for node, entry_id in list(self.waiting):
             if node != name or entry_id.index != entry.index:
                 continue
@@ -39,7 +45,7 @@ class Clients:
                 self.refuse(name, word, "another entry took its place")
 
     def disconnect(self, name: str) -> None:
-        """End the wait of the clients of a node that has crashed."""
+        """Drop the pending writes of the crashed node `name`, and report that their outcome is unknown."""
         for node, entry_id in list(self.waiting):
             if node == name:
                 word = self.waiting.pop((name, entry_id))

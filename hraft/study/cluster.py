@@ -1,7 +1,8 @@
-"""A cluster of RaftNodes under the hand of a student or a test: nothing is delivered, saved or lost by itself.
+"""A cluster of RaftNodes that a student or a test drives by hand: nothing is delivered, saved or lost automatically.
 
-It plays the service (one save at a time, snapshots, one transfer per peer) and the disk (what was not saved is lost in a
-crash), and checks after every event what must always hold: of each node, of each step, and across nodes.
+The cluster stands in for the node service: it runs one save at a time, takes snapshots, and allows one snapshot transfer per
+peer. It also simulates the disks, so a crash loses whatever was not saved. After every event, it checks the invariants of the
+node's state, of the state change, and of the cluster as a whole.
 """
 
 from __future__ import annotations
@@ -39,34 +40,41 @@ SETTINGS = Settings(election_timeout_ticks=10, heartbeat_interval_ticks=3)
 
 
 def voters(*names: str) -> Configuration:
-    """A configuration of voters only, each with an address of its own."""
+    """Return a configuration in which all named nodes are voters, each with a distinct address."""
     return Configuration(voters={name: f"{name}:1" for name in names})
 
 
 def first_entry(configuration: Configuration) -> Entry:
-    """Where every log begins: a log without any entry never grants a vote (D19)."""
+    """Return the configuration entry with which every member's log begins.
+
+    The logs must not start empty. A node with an empty log never grants a vote, because its disk may have been wiped.
+    """
     return new_entry(1, 1, EntryKind.CONFIGURATION, configuration=configuration)
 
 
 def digest_of(digest: int, entry: Entry) -> int:
-    """The state machine: a checksum over all that it was given."""
+    """Return the checksum `digest`, updated with `entry`. A checksum of all applied entries serves as the state machine."""
     return zlib.crc32(b"%d %d %s" % (entry.index, entry.term, entry.command), digest)
 
 
 @dataclass(slots=True)
 class Disk:
-    """What survives a crash: the contract of `hraft.node.interface.Storage`, and nothing else."""
+    """The data of a node that survives a crash. It models exactly what `hraft.node.interface.Storage` guarantees."""
 
     hard_state: HardState = HardState()
     snapshot: Snapshot | None = None
     digest: int = 0
     base: EntryId = ORIGIN
     entries: list[Entry] = field(default_factory=list)
-    #: It took the place of another disk of this node (D19).
+    #: Whether this disk replaced an earlier disk of the same node, whose data is lost.
     is_wiped: bool = False
 
     def save(self, save: Save, digests: Mapping[EntryId, int]) -> None:
-        """First install, then truncate_from, then entries; all or nothing. A gap is a bug of whoever made the save."""
+        """Write `save` atomically: first install its snapshot, then truncate the log, then append its entries.
+
+        `digests` maps the id of a snapshot to its state machine checksum. A save that would leave a gap in the log is a bug in
+        the code that created the save, and raises InvariantBroken.
+        """
         if save.install is not None:
             self.snapshot, self.digest = save.install.snapshot, digests[save.install.snapshot.id]
             if save.install.keep_suffix:
@@ -84,7 +92,7 @@ class Disk:
         self.hard_state = save.hard_state
 
     def compact(self, first_index: int) -> None:
-        """Drop the prefix, never past the snapshot."""
+        """Delete the log entries before `first_index`, but only those that the snapshot covers."""
         require(self.snapshot is not None, "nothing may go without a snapshot (S2)")
         assert self.snapshot is not None
         count = min(first_index - 1 - self.base.index, self.snapshot.index - self.base.index, len(self.entries))
@@ -93,7 +101,7 @@ class Disk:
             del self.entries[:count]
 
     def recover(self) -> bool:
-        """Fit the log to the snapshot, as `Storage.recover` does; returns whether the log had to go."""
+        """Discard the log if it lacks the snapshot's last entry, as `Storage.recover` does. Return whether it was discarded."""
         if self.snapshot is None or self.reaches(self.snapshot):
             return False
         self.base, self.entries = self.snapshot.id, []
@@ -115,7 +123,7 @@ class Disk:
         return self.base == snapshot.id or (entry is not None and entry.id == snapshot.id)
 
     def holds(self, entry_id: EntryId) -> bool:
-        """Whether this disk has an entry, in its log or behind its snapshot."""
+        """Whether this disk has the entry, either in its log or covered by its snapshot."""
         if self.snapshot is not None and entry_id.index <= self.snapshot.index:
             return True
         entry = self.entry_at(entry_id.index)
@@ -123,14 +131,14 @@ class Disk:
 
 
 class Server:
-    """One node with its disk and what its service knows. `node` is None while it is down."""
+    """One Raft node with its disk, and the state that the node service would keep. `node` is None while the node is down."""
 
     def __init__(self, name: str, disk: Disk) -> None:
         self.name = name
         self.disk = disk
         self.node: RaftNode | None = None
         self.saving: Save | None = None
-        #: The save that a world has already set a time for.
+        #: The save whose completion a randomized test has already scheduled, so that the test does not schedule it twice.
         self.planned: Save | None = None
         self.applied_index = 0
         self.digest = 0
@@ -143,14 +151,14 @@ class Server:
 
     @property
     def up(self) -> RaftNode:
-        """The node, which must be up."""
+        """The running RaftNode. Raises AssertionError if the node is down."""
         assert self.node is not None, f"{self.name} is down"
         return self.node
 
 
 @dataclass(slots=True)
 class Committed:
-    """One entry of the one true log, and the term of the leader that committed it."""
+    """A committed entry, with the state machine checksum after it, and the term of the leader that committed it."""
 
     entry: Entry
     digest: int
@@ -158,7 +166,7 @@ class Committed:
 
 
 class Cluster:
-    """Servers by name, the wire between them, and the true log as seen from outside."""
+    """The servers, the undelivered messages between them (`wire`), and a global record of all committed entries (`history`)."""
 
     def __init__(
         self,
@@ -167,29 +175,36 @@ class Cluster:
         settings: Settings = SETTINGS,
         others: Sequence[str] = (),
     ) -> None:
-        """All voters begin with `configuration` as entry 1; `others` are running nodes with an empty log."""
+        """Start the members of `configuration`, each with that configuration as log entry 1.
+
+        `others` names further nodes, which start with an empty log.
+        """
         self.choose = choose or random.Random(1).randint
         self.settings = settings
         self.wire: list[Envelope] = []
-        #: Snapshots on their way, (sender, receiver): the service runs one transfer to a peer at a time.
+        #: The snapshot transfers in progress, as (sender, receiver) pairs. Like the real node service, a node runs only one
+        #: transfer to each peer at a time.
         self.transfers: set[tuple[str, str]] = set()
         self.servers: dict[str, Server] = {}
         self.history: list[Committed] = []
         self.leaders: dict[int, str] = {}
         self.known: dict[EntryId, tuple[int, Entry]] = {}
         self.refused: list[str] = []
-        #: Gets the name of a node and the words for each of its votes and repairs.
+        #: A callback that receives a node's name and an explanation whenever that node grants or refuses a vote, or drops
+        #: conflicting log entries.
         self.on_decision: Callable[[str, str], object] = lambda name, words: None
-        #: Gets the name of a node and each entry that it applies.
+        #: A callback that receives a node's name and each entry that the node applies.
         self.on_apply: Callable[[str, Entry], object] = lambda name, entry: None
         #: Groups of nodes that exchange no messages with the other nodes.
         self.partitions: list[frozenset[str]] = []
-        #: What has gone wrong for the users. Only a cluster that lacks a rule of Raft gets that far.
+        #: A description of the first safety violation that affects users, or None. Only `UnsafeCluster`, which lacks a rule of
+        #: Raft, sets it; this class raises an exception at the first violated invariant.
         self.harm: str | None = None
         self.marks: Counter[str] = Counter()
         for name in configuration.members:
             self.start(name, Disk(HardState(1), entries=[first_entry(configuration)]))
-            self[name].state.ticks_since_leader = settings.election_timeout_ticks  # They have been up for long.
+            # Pretend that the node's last contact with a leader was an election timeout ago, so that it can vote immediately.
+            self[name].state.ticks_since_leader = settings.election_timeout_ticks
         for name in others:
             self.start_empty(name)
 
@@ -224,7 +239,7 @@ class Cluster:
     # --- events ----------------------------------------------------------------------------------
 
     def start(self, name: str, disk: Disk) -> None:
-        """Start a node from what its disk holds."""
+        """Start a node with the state that is stored on `disk`."""
         if disk.recover():
             self.marks["log dropped at a restart"] += 1
         server = self.servers[name] = Server(name, disk)
@@ -235,14 +250,17 @@ class Cluster:
         self.settle(name)
 
     def crash(self, name: str, save_survives: bool = False) -> None:
-        """Stop a node at once. What was not saved is lost; the save on its way, too, unless it just made it."""
+        """Stop a node at once, losing everything that is not on its disk.
+
+        A save in progress is lost too, unless `save_survives` is true, which means that the save completed just before the crash.
+        """
         server = self.servers[name]
         if save_survives and server.saving is not None:
             self._write(server, server.saving)
         server.node, server.saving = None, None
 
     def start_empty(self, name: str) -> None:
-        """Start a node that was never a member of anything."""
+        """Start a new node with an empty disk. It is not a member of any cluster yet."""
         self.start(name, Disk())
 
     def restart(self, name: str) -> None:
@@ -254,7 +272,7 @@ class Cluster:
             self.act(name, self[name].tick)
 
     def deliver(self, envelope: Envelope) -> None:
-        """Hand in one message, if its receiver is up."""
+        """Deliver one message to its receiver. If the receiver is down, the message is dropped."""
         server = self.servers[envelope.to]
         if server.node is None:
             return
@@ -271,7 +289,7 @@ class Cluster:
             self.refused.append(reason)
 
     def saved(self, name: str) -> None:
-        """The save on its way is durable."""
+        """Complete the node's save in progress: write it to the disk, and notify the node that it is durable."""
         server = self.servers[name]
         save = server.saving
         require(save is not None, f"{name} saves nothing")
@@ -282,7 +300,11 @@ class Cluster:
         self.act(name, lambda: node.saved(save.number))
 
     def take_snapshot(self, name: str, kept_entries_count: int = 0) -> Snapshot | None:
-        """Snapshot what is applied, and compact all but some entries behind it; None when there is nothing new."""
+        """Take a snapshot of the node's applied entries, compact its log, and return the snapshot.
+
+        The log keeps the last `kept_entries_count` entries that the snapshot covers. Return None if the node has applied nothing
+        since its last snapshot.
+        """
         server = self.servers[name]
         node, index = server.up, server.applied_index
         if index <= node.state.snapshot_index:
@@ -296,7 +318,10 @@ class Cluster:
         return snapshot
 
     def act(self, name: str, event: Callable[[], object]) -> object:
-        """Let one event happen to one node, carry out what it asks for, and check everything."""
+        """Call `event`, which acts on the node `name`, and return its result.
+
+        Afterwards, check all invariants and process the node's output with `settle`.
+        """
         server = self.servers[name]
         state = server.up.state
         before = facts(state)
@@ -311,7 +336,7 @@ class Cluster:
             self.settle(name)
 
     def settle(self, name: str) -> None:
-        """Carry out what a node asks for."""
+        """Process a node's pending output: start its save, put its messages on `wire`, and apply its committed entries."""
         server = self.servers[name]
         node = server.up
         is_busy = False
@@ -334,7 +359,10 @@ class Cluster:
             self._observe(server)
 
     def _post(self, envelope: Envelope) -> None:
-        """One transfer of a snapshot to a peer at a time, as the service has it."""
+        """Put a message on `wire`, unless it is a snapshot and another snapshot is already waiting on the same link.
+
+        The real node service also transfers only one snapshot to a peer at a time.
+        """
         if isinstance(envelope.message, InstallSnapshot):
             for other in self.wire:
                 if isinstance(other.message, InstallSnapshot) and (other.sender, other.to) == (envelope.sender, envelope.to):
@@ -348,7 +376,7 @@ class Cluster:
         check_step(before, facts(server.up.state))
 
     def _write(self, server: Server, save: Save) -> None:
-        """Put a save on disk; no disk ever loses a committed entry that it had."""
+        """Write a save to the node's disk, after checking that the save does not remove a committed entry from that disk."""
         disk = server.disk
         lowest = None
         if save.install is not None and not save.install.keep_suffix:
@@ -365,14 +393,17 @@ class Cluster:
         disk.save(save, server.digests)
 
     def _know(self, node: RaftNode, save: Save) -> None:
-        """Log Matching: an entry's id says what it is and what precedes it, in every log."""
+        """Record the entries of `save`, and check the Log Matching property.
+
+        Entries with the same id (index and term) must have the same content and the same predecessor in every log.
+        """
         for entry in save.entries:
             previous = (node.term_at(entry.index - 1), entry)
             known = self.known.setdefault(entry.id, previous)
             require(known == previous, f"Log Matching: {previous} and {known} have one id")
 
     def _observe(self, server: Server) -> None:
-        """Election Safety, Leader Completeness, and whatever was committed just now."""
+        """Check Election Safety and Leader Completeness for a node, and check and record the entries that it has committed."""
         state = server.up.state
         if state.role is Role.LEADER:
             leader = self.leaders.setdefault(state.term, server.name)
@@ -391,7 +422,10 @@ class Cluster:
             )
 
     def _check_changes(self, server: Server) -> None:
-        """One change at a time, and none before this reign has committed something (Section 4.1, M1, M2)."""
+        """Check a leader's uncommitted membership change against two rules (Section 4.1).
+
+        Only one change may be in progress at a time. The leader must have committed an entry of its own term before the change.
+        """
         state = server.up.state
         index = state.configurations.current_index
         if state.leadership is None or index <= state.commit_index or state.log.term_at(index) != state.term:
@@ -409,12 +443,16 @@ class Cluster:
             )
 
     def _committed(self, server: Server) -> None:
-        """The first to commit must be a leader, and a majority of its voters must have the entry on disk."""
+        """Check the entries that this node is the first to commit, and append them to `history`.
+
+        The node must be a leader, so the last of these entries must be of its current term. A majority of the voters must have
+        that entry on disk.
+        """
         state = server.up.state
         last = state.log.entry_at(state.commit_index)
         require(state.term == last.term, f"{server.name} commits {last.id} by counting in term {state.term} (Section 3.6.2)")
         disks = {name: self.servers[name].disk for name in state.configuration.voters}
-        # A disk that was lost may have had the entry: its answer was true when it was sent.
+        # A wiped disk counts as holding the entry, because the node may have correctly acknowledged the entry before the wipe.
         holders = [name for name, disk in disks.items() if disk.holds(last.id) or disk.is_wiped]
         require(
             len(holders) * 2 > len(state.configuration.voters),
@@ -448,13 +486,16 @@ class Cluster:
     # --- many events at once --------------------------------------------------------------------
 
     def save_all(self, *but: str) -> None:
-        """Let every save on its way be done, but those of some nodes."""
+        """Complete the saves in progress on all nodes, except on the nodes named in `but`."""
         for name, server in self.servers.items():
             while server.node is not None and server.saving is not None and name not in but:
                 self.saved(name)
 
     def pump(self, *cut: str, stalled: Sequence[str] = ()) -> None:
-        """Deliver and save until all is quiet. Nothing comes from or to `cut`; disks of `stalled` do nothing."""
+        """Deliver messages and complete saves until no message is left.
+
+        Messages from or to the nodes in `cut` are dropped. The saves of the nodes in `stalled` do not complete.
+        """
         while True:
             self.save_all(*stalled)
             if not self.wire or self.harm:
@@ -464,7 +505,10 @@ class Cluster:
                 self.deliver(envelope)
 
     def pass_time(self, ticks: int, *cut: str, stalled: Sequence[str] = ()) -> None:
-        """Let everybody who is up tick, delivering as in `pump` after each tick."""
+        """Advance all running nodes by `ticks` ticks, and deliver the messages after each tick.
+
+        `cut` and `stalled` have the same meaning as in `pump`.
+        """
         for _ in range(ticks):
             for name, server in self.servers.items():
                 if server.node is not None:

@@ -1,4 +1,7 @@
-"""A cluster whose nodes lack a rule of Raft. It goes on after the first wrong decision, until users would suffer."""
+"""A cluster whose nodes run Raft with one rule removed, to show why the rule is needed.
+
+The cluster keeps running after a node's first wrong decision, until a safety violation occurs that would affect users.
+"""
 
 from __future__ import annotations
 
@@ -14,17 +17,24 @@ from hraft.study.notation import text_of_entry
 
 
 class UnsafeCluster(Cluster):
-    """Replaces the checks that raise: it warns of broken properties (Figure 3 of the paper), and notes the first harm."""
+    """A `Cluster` that reports violations of Raft's safety properties (Figure 3 of the paper) instead of raising an exception.
+
+    A violation that does not affect users yet is passed to `on_warning`. The first violation that does is stored in `harm`.
+    """
 
     def __init__(self, *arguments: Any) -> None:
         self.clients = Clients()
         self.on_warning: Callable[[str], object] = lambda words: None
-        #: The node that was the first to commit each entry, by its index.
+        #: Maps a log index to the node that first committed the entry at that index.
         self._committers: dict[int, str] = {}
         super().__init__(*arguments)
 
     def deliver(self, envelope: Envelope) -> None:
-        """Hand in a message. Unlike in the paper, a follower rejects a leader that contradicts its committed entries (D25)."""
+        """Deliver a message, and record a safety violation if it reveals a leader that lacks a committed entry.
+
+        Unlike in the Raft paper, an hraft follower rejects a leader that contradicts the follower's committed entries. The
+        entries are then never overwritten, so the rejection itself has to count as the violation.
+        """
         refused_count = len(self.refused)
         super().deliver(envelope)
         sender = self.servers[envelope.sender]
@@ -36,7 +46,7 @@ class UnsafeCluster(Cluster):
             )
 
     def _check_event(self, server: Server, before: Facts) -> None:
-        """Allow the event: the check would stop at the missing rule itself."""
+        """Skip the invariant checks. They would fail as soon as a node breaks the removed rule, before the consequences show."""
 
     def _write(self, server: Server, save: Save) -> None:
         server.disk.save(save, server.digests)
@@ -85,7 +95,10 @@ class UnsafeCluster(Cluster):
             self._note(f"{self._promise(first)}, and {other} (State Machine Safety)")
 
     def _first_missing(self, server: Server) -> Entry | None:
-        """Return an entry that was committed in an earlier term and that this node lacks; a client's write, if there is one."""
+        """Return an entry that the node lacks although it was committed before the node's current term, or None.
+
+        If several entries are missing, prefer a client's write.
+        """
         state = server.up.state
         earlier = [each.entry for each in self.history[state.log.base.index :] if each.committed_in_term < state.term]
         missing = [entry for entry in earlier if not state.log.holds(entry.id)]

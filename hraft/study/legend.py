@@ -1,14 +1,14 @@
-"""Explanations of the notation. Each one is shown once, at the step that first uses that notation."""
+"""Explanations of the notation in the output of `hraft study`. Each is shown once, when its notation first appears."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
 
-#: A regular expression for a line of output, and the explanation that the line needs.
+#: A regular expression, and the explanation to show when a line of output first matches it.
 Note = tuple[str, str]
 
-#: Each step shows the table, so these notes come with the first step.
+#: Explanations of the table of nodes. Every step shows that table, so their pattern is empty and matches the first step.
 TABLE_NOTES: tuple[Note, ...] = (
     ("", "log: the term of each entry, below its index. inbox: messages that wait."),
     ("", "commit: the index up to which the node may apply its log (commitIndex)."),
@@ -24,7 +24,7 @@ MESSAGE_NOTES: tuple[Note, ...] = (
     (r"\d heartbeat ", "heartbeat: an AppendEntries message without entries."),
     (r" match \d", "match: how far the follower's log equals the leader's (matchIndex)."),
 )
-#: The notation that only the real nodes use.
+#: Explanations of notation that appears only with hraft's own Raft, and not with a student's implementation.
 CORE_NOTES: tuple[Note, ...] = (
     ("", "Each log begins with entry 1, which lists the members."),
     (r"^> (tick|pass-time)", "A tick is the unit of time. An election timeout is 11 to 20 ticks."),
@@ -47,7 +47,7 @@ class Legend:
         self._unseen = list(notes)
 
     def new_notes(self, lines: Iterable[str]) -> list[str]:
-        """Return the explanations that these lines are the first to need."""
+        """Return the explanations that these output lines need and that have not been shown yet, and mark them as shown."""
         text = "\n".join(lines)
         needed = [note for note in self._unseen if re.search(note[0], text, re.MULTILINE)]
         self._unseen = [note for note in self._unseen if note not in needed]

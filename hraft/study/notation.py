@@ -1,4 +1,4 @@
-"""Entries, messages and whole clusters as text."""
+"""Formats log entries, messages and the state of a whole cluster as text for `hraft study`."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ from hraft.raft.types import (
 )
 from hraft.study.views import NodeView, SteppedCluster
 
-#: The table shows the last entries.
+#: The maximum number of log entries in the table of nodes. The table shows the newest entries.
 _COLUMNS_COUNT = 20
 TEXTS = {EntryKind.NOOP: "noop"}
 
 
 def text_of_entry(entry: Entry) -> str:
-    """`3.2:set` is entry 3 of term 2."""
+    """Format an entry as `index.term:content`. For example, `3.2:set` is entry 3 of term 2 with the command `set`."""
     if entry.configuration is not None:
         members = [*entry.configuration.voters, *(f"({learner})" for learner in entry.configuration.learners)]
         return f"{entry.index}.{entry.term}:[{' '.join(members)}]"
@@ -35,7 +35,7 @@ def text_of_entry(entry: Entry) -> str:
 
 
 def text_of(message: Message) -> str:
-    """A message on one line, without what is always so."""
+    """Format a message as one line, leaving out the fields that carry no information."""
     if isinstance(message, AppendEntries):
         entries = f" {', '.join(text_of_entry(entry) for entry in message.entries)}" if message.entries else " heartbeat"
         read_round = f" round {message.read_round}" if message.read_round else ""
@@ -62,7 +62,7 @@ def text_of(message: Message) -> str:
 
 
 def label_of(message: Message) -> str:
-    """Return the few letters that fit on an arrow."""
+    """Return a short label for the message's arrow in the sequence diagram."""
     if isinstance(message, AppendEntries):
         if not message.entries:
             return "heartbeat"
@@ -77,7 +77,7 @@ def label_of(message: Message) -> str:
 
 
 def text_of_save(save: Save) -> str:
-    """What a save would put on disk."""
+    """Describe in one line what `save` writes to the disk."""
     words = [f"term {save.hard_state.term}"]
     if save.hard_state.voted_for:
         words.append(f"vote {save.hard_state.voted_for}")
@@ -90,9 +90,10 @@ def text_of_save(save: Save) -> str:
 
 
 def table_of(cluster: SteppedCluster, width: int = 1000, paint: Callable[[str, int], str] = lambda text, term: text) -> list[str]:
-    """Return the state of all nodes, and the messages that wait for them. For a node that is down, it is that of its disk.
+    """Return the lines of a table that shows each node's state and the number of messages waiting for it.
 
-    The oldest entries are left out until the lines fit `width`. `paint` gets each cell that is a term, and may colour it.
+    For a node that is down, the table shows the state on its disk. The oldest log entries are left out until the lines fit into
+    `width` characters. `paint(text, term)` is called for each cell that shows a term, and returns the text, optionally coloured.
     """
     nodes = [cluster.view(name) for name in cluster.servers]
     waiting = Counter(envelope.to for envelope in cluster.wire)

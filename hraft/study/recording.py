@@ -1,6 +1,7 @@
-"""Records a play for its page: a frame for each step, and when each message was sent, delivered or lost.
+"""Records a run of `hraft study` for its HTML page: a frame for each step, and when each message was sent, delivered or lost.
 
-The time is logical, as in Lamport's diagrams: a message takes at least one unit, and each step begins after the previous one.
+Times are logical, as in a Lamport diagram: a message takes at least one time unit, and each step begins after the previous step
+has ended.
 """
 
 from __future__ import annotations
@@ -20,20 +21,21 @@ from hraft.study.stage import Stage
 from hraft.study.steps import StepRunner, WrongStep
 from hraft.study.views import NodeView, SteppedCluster, are_separated
 
-#: A frame has the last entries of the logs.
+#: The maximum number of log entries that a frame shows for each node. It shows the newest entries.
 _COLUMNS_COUNT = 11
-#: The diagram shows the end of a long step, which is less than this time. Earlier messages of the step are not kept.
+#: The diagram shows only the end of a long step, and always less than this many units of logical time. Messages of the step that
+#: ended before that are not recorded.
 _VISIBLE_TIME = 30
-#: The time between two events of one node.
+#: The logical time between two consecutive events of one node.
 _EVENT_TIME = 0.25
-#: A frame has the last answers, and the last clients that wait.
+#: The maximum number of client responses in a frame, and also of waiting clients. The newest ones are kept.
 _CLIENTS_COUNT = 20
 _ANSWER = re.compile(r" *[\w-]+ (tells|leaves) its client")
 _SENTENCE_ENDS = (".", "!", "?")
 
 
 class Cell(msgspec.Struct, frozen=True):
-    """An entry of a log. Its term is 0 if a snapshot has replaced it."""
+    """A log entry as the page shows it. `term` is 0 if a snapshot has replaced the entry."""
 
     index: int
     term: int
@@ -42,7 +44,7 @@ class Cell(msgspec.Struct, frozen=True):
 
 
 class NodeState(msgspec.Struct, frozen=True):
-    """A node after a step, or its disk if the role is "down"."""
+    """A node's state after a step. If `role` is "down", the fields describe the node's disk."""
 
     name: str
     role: str
@@ -52,7 +54,7 @@ class NodeState(msgspec.Struct, frozen=True):
 
 
 class Change(msgspec.Struct, frozen=True):
-    """The moment at which a node gets another role or term."""
+    """A change of a node's role or term, with its logical time and the number of its frame."""
 
     node: str
     role: str
@@ -62,7 +64,7 @@ class Change(msgspec.Struct, frozen=True):
 
 
 class Arrow(msgspec.Struct):
-    """A message. It waits from `sent_frame` on, and meets its fate in `end_frame`."""
+    """A message, drawn as an arrow. It is sent in frame number `sent_frame`, and is delivered or lost in `end_frame`."""
 
     sender: str
     to: str
@@ -73,12 +75,13 @@ class Arrow(msgspec.Struct):
     fate: Literal["waiting", "delivered", "lost"] = "waiting"
     end_time: float = 0
     end_frame: int = 0
-    #: The `Barrier.above` of the partition in which the message was lost.
+    #: If a partition caused the loss of the message, the name of the node that the diagram draws just above that partition (see
+    #: `Barrier.above`). Otherwise None.
     barrier: str | None = None
 
 
 class Barrier(msgspec.Struct, frozen=True):
-    """A partition during one step, between the node `above` and the next node of the diagram."""
+    """A network partition during one step. The diagram draws it between the node `above` and the node below that one."""
 
     above: str
     start: float
@@ -87,7 +90,7 @@ class Barrier(msgspec.Struct, frozen=True):
 
 
 class Scene(msgspec.Struct):
-    """The history of one cluster. The steps `voters` and `undo` begin another scene."""
+    """The diagram of one cluster's history. The steps `voters` and `undo` replace the cluster, so each starts a new scene."""
 
     messages: list[Arrow] = []
     changes: list[Change] = []
@@ -96,7 +99,10 @@ class Scene(msgspec.Struct):
 
 
 class Frame(msgspec.Struct, frozen=True):
-    """What the page shows after a step, or for a sentence without a step. `scene` and `sentence` are positions in `Recording`."""
+    """What the page shows after one step, or for a comment that has no step.
+
+    `scene` is an index into `Recording.scenes`, and `sentence` is an index into `Recording.sentences`.
+    """
 
     scene: int
     sentence: int
@@ -115,7 +121,7 @@ class Frame(msgspec.Struct, frozen=True):
 
 
 class Recording(msgspec.Struct):
-    """A whole play. `without` is the rule that was removed, and `absence` tells what the nodes do instead."""
+    """A whole recorded run. `without` names the Raft rule that was removed, if any. `absence` describes the effect of that."""
 
     title: str
     without: str | None
@@ -137,9 +143,13 @@ def record(title: str, lines: Iterable[tuple[int, str]], without: str | None = N
 def record_into(
     recording: Recording, lines: Iterable[tuple[int, str]], new_runner: Callable[[], StepRunner[Any]], is_typed: bool = False
 ) -> StepRunner[Any]:
-    """Record numbered steps and comments until a step does harm, and return the runner in its final state. Raises WrongStep.
+    """Run steps and record them in `recording`. Return the step runner in its final state.
 
-    Typed steps go on after the harm, and a wrong one is left out.
+    `lines` holds the steps and comments with their line numbers. Recording stops at the first safety violation, and an invalid
+    step raises WrongStep.
+
+    `is_typed` means that a user typed the steps interactively. In that case, recording continues after a safety violation, and
+    invalid steps are skipped.
     """
     recorder = _Recorder(recording, new_runner)
     for number, line in lines:
@@ -163,17 +173,21 @@ class _Recorder:
     def __init__(self, recording: Recording, new_runner: Callable[[], StepRunner[Any]]) -> None:
         self.recording, self._new_runner = recording, new_runner
         self._start_runner()
-        # The page draws the nodes instead of showing their table.
+        # Leave out the explanations of the text table, because the page draws the nodes instead of showing that table.
         self._legend = Legend([note for note in self.stage.NOTES if note not in TABLE_NOTES])
         self._timeline = _Timeline(self.stage.cluster)
-        #: The comment that no frame shows yet.
+        #: The comment text that has been read, but not yet added to a frame.
         self._comment = ""
         recording.sentences.append("")
         recording.scenes.append(self._timeline.scene)
         recording.frames.append(self._frame())
 
     def comment(self, words: str) -> None:
-        """Keep a comment for the next step. The title, and a sentence before another comment, get a frame without a step."""
+        """Store a comment line, to be shown with the next step.
+
+        Two kinds of comment are shown in a frame without a step: the title, which is the first sentence, and a complete sentence
+        that is followed by another comment.
+        """
         if self._comment.endswith(_SENTENCE_ENDS):
             self.show_comment()
         self._comment = f"{self._comment} {words}".strip()
@@ -202,7 +216,11 @@ class _Recorder:
         return len(self.recording.frames) == 1 and not self.recording.sentences[0]
 
     def _begin_scene(self) -> None:
-        """Follow the stage to another cluster. After `undo`, that one has a history, which must be observed in a replay."""
+        """Start a new scene, because the last step (`voters` or `undo`) has replaced the runner's cluster.
+
+        After `undo`, the new cluster already has a history that no timeline has observed. So the remaining steps are replayed on
+        a new runner to record that history.
+        """
         recording, played = self.recording, self.stage.played
         is_default_unused = len(recording.scenes) == 1 and self._timeline.is_unused
         if played and played[-1].startswith("voters "):
@@ -217,7 +235,8 @@ class _Recorder:
             self._timeline.forget_invisible_messages(0)
         recording.scenes.append(self._timeline.scene)
         if is_default_unused:
-            # A play that begins by choosing its voters never shows the default ones.
+            # The run chose its own voters before it used the default cluster. Rewrite the frames recorded so far, so that the
+            # page never shows the default voters.
             start = self._frame()
             for number, frame in enumerate(recording.frames):
                 recording.frames[number] = replace(
@@ -255,18 +274,20 @@ class _Recorder:
 
 
 class _Timeline:
-    """Observes the events of one cluster, by wrapping the methods through which all of them pass."""
+    """Records the events of one cluster in a `Scene`, by wrapping the cluster's `deliver`, `settle` and `crash` methods."""
 
     def __init__(self, cluster: SteppedCluster) -> None:
         self.cluster, self.scene = cluster, Scene()
         self.start = self.end = 0.0
         self.answers: list[str] = []
-        #: A node that is down keeps its last commit index here, so that the page shows what the node had committed.
+        #: The last known commit index of each node. It is kept while a node is down, so that the page still shows what the node
+        #: had committed.
         self.commit_indexes: dict[str, int] = {}
         self._frame = 0
         self._times: dict[str, float] = {}
         self._roles: dict[str, tuple[str, int]] = {}
-        #: By the identity of the envelope, because equal messages can wait together.
+        #: The undelivered messages and their arrows. The key is `id(envelope)`, because several equal messages can be waiting at
+        #: once.
         self._waiting: dict[int, tuple[Any, Arrow]] = {}
         for name in cluster.servers:
             self._observe(name)
@@ -293,7 +314,7 @@ class _Timeline:
         return not self.scene.messages and len(self.scene.changes) == len(self.cluster.servers)
 
     def play(self, stage: StepRunner[Any], line: str, frame: int) -> list[str]:
-        """Play a step for the frame with this number, and return what has happened."""
+        """Run the step `line`, record its events under the frame number `frame`, and return the step's output lines."""
         start, messages_count, partitions = self.start, len(self.scene.messages), list(self.cluster.partitions)
         self._frame, self.start = frame, self.end
         try:
@@ -313,12 +334,15 @@ class _Timeline:
         return told
 
     def forget_invisible_messages(self, kept_count: int) -> None:
-        """Forget the messages that have left the diagram, except for the first ones."""
+        """Delete the arrows that ended too long ago to be visible in the diagram.
+
+        The first `kept_count` arrows of the scene are always kept.
+        """
         messages, earliest = self.scene.messages, self.end - _VISIBLE_TIME
         messages[kept_count:] = [arrow for arrow in messages[kept_count:] if arrow.fate == "waiting" or arrow.end_time > earliest]
 
     def _note_losses(self, partitions: list[frozenset[str]]) -> None:
-        """Note the messages that have left the wire without arriving."""
+        """Mark as lost each message that has left the cluster's `wire` without being delivered."""
         for key in self._waiting.keys() - set(map(id, self.cluster.wire)):
             _, arrow = self._waiting.pop(key)
             arrow.fate, arrow.end_frame = "lost", self._frame
@@ -338,7 +362,7 @@ class _Timeline:
         arrow.end_time = self._times[envelope.to] = max(arrow.sent_time + 1, self._time_of(envelope.to) + _EVENT_TIME)
 
     def _observe(self, name: str) -> None:
-        """Note the role of a node, and what it has sent since its previous event."""
+        """Record any change of a node's role or term, and the messages that the node has sent since its previous event."""
         node = self.cluster.view(name)
         role, time = (node.role, node.term), self._time_of(name)
         if node.commit_index is not None:
@@ -355,7 +379,7 @@ class _Timeline:
 
 
 def _first_barrier(partitions: list[frozenset[str]], names: list[str], arrow: Arrow) -> str:
-    """Return the node above the first partition that an arrow meets."""
+    """Find the first partition that `arrow` crosses in the diagram, and return the name of the node drawn just above it."""
     first, last = names.index(arrow.sender), names.index(arrow.to)
     neighbours = pairwise(names[min(first, last) : max(first, last) + 1])
     barriers = [above for above, below in neighbours if are_separated(partitions, above, below)]

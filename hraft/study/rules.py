@@ -1,4 +1,7 @@
-"""The rules of Raft that `--without` can remove. Each rule is one function of the core, which is replaced during a step."""
+"""The rules of Raft that `hraft study --without` can remove.
+
+Each rule is implemented by one function of the Raft core. To remove the rule, that function is monkey-patched while a step runs.
+"""
 
 from __future__ import annotations
 
@@ -14,12 +17,12 @@ from hraft.raft.types import HardState, Message
 
 
 class Rule(msgspec.Struct, frozen=True):
-    """The function `name` of the module or class `owner`, and what takes its place."""
+    """A removable rule. To remove it, the function `name` of the module or class `owner` is replaced with `replacement`."""
 
     owner: object
     name: str
     replacement: Callable[..., object]
-    #: What nodes do without the rule.
+    #: A description, shown to the user, of how nodes behave without the rule.
     absence: str
 
 
@@ -30,8 +33,8 @@ def _restore_only_the_term(state: RaftState, saved: HardState) -> None:
 def _accept_any_term(node: RaftNode, sender: str, message: Message) -> bool:
     """Handle each message as if it had the receiver's term.
 
-    A node that does not lead still adopts a later term. Otherwise it would keep its first vote, and no second election could
-    succeed.
+    A node that is not the leader still adopts a later term. If it did not, it would keep its first vote forever, and no second
+    election could succeed.
     """
     if message.term > node.state.term and node.state.leadership is None:
         node.state.become_follower(message.term, None)
@@ -66,7 +69,7 @@ RULES = {
     "previous-entry": Rule(
         follower,
         "_has_previous_entry",
-        lambda state, prev: prev.index <= state.log.last_index,  # A log still cannot have a gap.
+        lambda state, prev: prev.index <= state.log.last_index,  # Check only the index, so that the log cannot get a gap.
         "a follower appends without comparing the previous entry",
     ),
     "own-term": Rule(
@@ -80,7 +83,7 @@ RULES = {
 
 @contextmanager
 def removed(name: str | None) -> Iterator[None]:
-    """Take a rule from all nodes of this process until the block ends. None leaves all rules in place."""
+    """Disable the rule `name` for all nodes in this process during the `with` block. If `name` is None, disable nothing."""
     if name is None:
         yield
         return

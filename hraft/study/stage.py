@@ -27,12 +27,15 @@ from hraft.study.steps import StepRunner, WrongStep, check_names, number_in, par
 
 
 class Stage(StepRunner[Cluster]):
-    """A cluster that begins with the voters n1, n2 and n3. Its election timeout is 10 ticks, with a heartbeat at each third."""
+    """Runs steps on a cluster of hraft's own Raft nodes, which starts with the voters n1, n2 and n3.
+
+    The election timeout is 10 ticks, and the heartbeat interval is 3 ticks.
+    """
 
     NOTES = (*TABLE_NOTES, *MESSAGE_NOTES, *CORE_NOTES)
 
     def __init__(self, without: str | None = None) -> None:
-        """`without` is the name of a rule that the nodes lack during the steps."""
+        """Create the cluster. `without` names a rule in `RULES` that is disabled while steps run, or is None for correct Raft."""
         super().__init__()
         self.without = without
         self.entries_count = 4
@@ -71,7 +74,8 @@ class Stage(StepRunner[Cluster]):
             raise WrongStep(f"{node} leads already")
         if not (election.may_campaign(state) and state.persistence.is_idle(state.hard_state)):
             raise WrongStep(f"{node} cannot campaign: it is no voter, or waits for its disk")
-        # As after a transfer, there is no pre-vote, and voters answer although they have just heard from a leader.
+        # Start the election as a leadership transfer does. That skips the pre-vote, and voters respond even if they have just
+        # received a message from a leader.
         self._ask(node, lambda: election.start_election(state, is_transfer=True))
 
     def heartbeat(self, node: str) -> None:
@@ -80,7 +84,8 @@ class Stage(StepRunner[Cluster]):
         leadership = state.leadership
         if leadership is None:
             raise WrongStep(f"{node} does not lead, so it sends no heartbeats")
-        # No time passes. Ticks would send a second message to announce the commit index, and could make the leader step down.
+        # Send the heartbeat directly, without advancing time. Ticking the leader would send a second message to announce the
+        # commit index, and could make the leader step down.
         self._ask(node, lambda: leader.heartbeat(state, leadership))
 
     def settle(self, *cut_off: str) -> None:
@@ -117,7 +122,9 @@ class Stage(StepRunner[Cluster]):
         for _ in range(state.randomized_election_timeout_ticks - state.election_ticks - 1):
             sent_count = len(self.cluster.wire)
             self.cluster.tick(node)
-            del self.cluster.wire[sent_count:]  # Repeated requests of the last campaign would look like further timeouts.
+            # Discard the messages sent before the final tick. A candidate resends the vote requests of its previous campaign, and
+            # the user would mistake them for further timeouts.
+            del self.cluster.wire[sent_count:]
         self.tick(node)
 
     def tick(self, node: str, ticks: str = "1") -> None:
@@ -130,7 +137,8 @@ class Stage(StepRunner[Cluster]):
         ticks_count = number_in(ticks)
         timeout_ticks = self.cluster.settings.election_timeout_ticks
         for server in self.cluster.servers.values():
-            # Other steps give all timers the lowest value, with which they would fire together.
+            # Randomize each election timeout that has the lowest value. All steps except `pass-time` choose that value, so the
+            # timers of all nodes would otherwise fire at the same tick.
             if server.node and server.node.state.randomized_election_timeout_ticks == timeout_ticks + 1:
                 server.node.state.randomized_election_timeout_ticks = self._chance.randint(timeout_ticks + 1, 2 * timeout_ticks)
         self.cluster.pass_time(ticks_count, *cut_off, stalled=tuple(self.stalled))
@@ -186,7 +194,8 @@ class Stage(StepRunner[Cluster]):
         self.cluster = kind(voters(*logs), self._choose_timeout, settings)
         self.stalled, self.clients = set[str](), Clients()
         self._listen()
-        # The leader of the highest term was elected, so the voters have reached that term.
+        # Start every voter in the highest term that appears in any log. An entry of that term implies that a leader was elected
+        # in it, so the voters have reached that term.
         highest_term = max((terms[-1] for terms in logs.values() if terms), default=1)
         for name, terms in logs.items():
             first = self.cluster.servers[name].disk.entries[0]
@@ -205,7 +214,7 @@ class Stage(StepRunner[Cluster]):
         for peer, follower in self.cluster[node].status().followers.items():
             self.told.append(f"{peer} {follower.progress} match {follower.match_index} next {follower.next_index}")
 
-    # --- what is told ----------------------------------------------------------------------------
+    # --- output ----------------------------------------------------------------------------------
 
     def _listen(self) -> None:
         self.cluster.on_decision = self._tell_decision
@@ -220,7 +229,7 @@ class Stage(StepRunner[Cluster]):
             self.cluster.on_warning = lambda words: self.told.append(f"Warning: {words}")
 
     def _tell_outcome(self) -> None:
-        """Describe the state after a step with many events."""
+        """Describe the resulting state after a step that runs many events without describing each of them."""
         self._tell_reads()
         if self.has_table:
             self._tell_waiting_clients()
@@ -256,7 +265,8 @@ class Stage(StepRunner[Cluster]):
         if "just heard" in words:
             words += f" (`campaign` skips that wait, and `tick {name} 10` ends it)"
         if self.without == "terms":
-            # The core names the receiver's term, which is the leader's term only with the rule.
+            # Remove the term from "the leader X of term N". The Raft core fills in the receiver's term, which can differ from the
+            # leader's term when the rule "terms" is disabled.
             words = re.sub(r"(the leader \S+) of term \d+", r"\1", words)
         line = f"  {name} {words.replace('this node', name)}"
         if not words.startswith("granted") and line not in self.told:
@@ -270,17 +280,24 @@ class Stage(StepRunner[Cluster]):
             server.reads.clear()
 
     def _choose_timeout(self, low: int, high: int) -> int:
-        """Timers only compete while time passes for all nodes."""
+        """Return an election timeout: a random one during the step `pass-time`, and `low` during all other steps.
+
+        Randomness matters only in `pass-time`, where the timers of all nodes run at once.
+        """
         return self._chance.randint(low, high) if self._is_time_passing else low
 
     def _around(self, name: str, event: Callable[[], object]) -> None:
-        """Let something happen to a node, and let its disk follow. Tell each of these events in its turn."""
+        """Run `event` on a node, then complete the node's saves unless its disk is stalled. Describe the event and each save."""
         self._tell_event(name, event)
         while name not in self.stalled and (server := self.cluster.servers[name]).node and server.saving:
             self._tell_event(name, lambda: self.cluster.saved(name))
 
     def _tell_event(self, name: str, event: Callable[[], object]) -> None:
-        """Tell one event from cause to effect: the role, decisions, the save, the commit, answers to clients, messages."""
+        """Run `event` on a node, and describe its effects in causal order.
+
+        The order is: a change of role or term, the node's decisions, its save, its commit, responses to clients, and sent
+        messages.
+        """
         before = self._facts(name)
         saving = self.cluster.servers[name].saving
         told_count, sent_count = len(self.told), len(self.cluster.wire)

@@ -1,4 +1,4 @@
-"""The language of steps: parsing, `help`, `undo`, and the steps that only concern the network.
+"""The commands ("steps") with which a user drives a cluster: their parser, `help`, `undo`, and the steps for the network.
 
 Each step is a method of a `StepRunner`. The method's parameters and docstring are also the help text of the step.
 """
@@ -17,7 +17,7 @@ from typing import Any, ClassVar, Generic, TypeVar
 from hraft.study.legend import Note
 from hraft.study.views import SteppedCluster, are_separated
 
-#: `help` explains these steps. It only names the others, so that it fits on one screen.
+#: The steps that `help` lists with a description. It lists all other steps only by name, so that its output fits on one screen.
 BASIC_STEPS = (
     *("campaign", "heartbeat", "deliver", "drop", "reorder", "duplicate", "settle", "propose", "crash", "restart"),
     *("partition", "heal", "timeout", "tick", "pass-time", "undo", "log"),
@@ -27,12 +27,12 @@ STEPS = (
     *("read", "stall", "save", "snapshot", "empty", "add", "remove", "transfer", "voters", "entries-per-message"),
     *("progress", "help"),
 )
-#: Steps that change nothing, so that `undo` skips them.
+#: Steps that only display something. They are not recorded, so `undo` skips them.
 _VIEWS = ("log", "progress", "help")
 _LINK_STEPS = ("deliver", "drop", "reorder", "duplicate")
 _NODES_COUNT, _HIGHEST_NUMBER = 9, 1000
 _NAME = re.compile(r"[A-Za-z][\w-]{0,11}")
-#: The beginning of a line in which a story has recorded what happened.
+#: Matches the indented lines of a story file (a saved list of steps) that contain the recorded output of a step.
 _OUTCOME = re.compile(
     r" {4,}([\w-]+->|\w+: |[\w-]+ "
     r"(is|saves|commits|read|refused|tells|leaves|ignores|forgets|dropped|replaced|.* (commit|next)) )"
@@ -46,19 +46,19 @@ class WrongStep(Exception):
 
 
 def steps_in(text: str) -> Iterator[tuple[int, str]]:
-    """Yield the steps and comments of a story with their line numbers."""
+    """Yield the steps and comments in the text of a story file, with their line numbers. Recorded output is skipped."""
     for number, line in enumerate(text.splitlines(), 1):
         if not _OUTCOME.match(line) or line.split()[0] in STEPS:
             yield number, without_prompt(line)
 
 
 def without_prompt(line: str) -> str:
-    """Remove the `>` with which steps are printed, so that they can be pasted."""
+    """Remove the leading `>` with which steps are printed, so that a user can paste a printed step as input."""
     return line.strip().removeprefix(">").strip()
 
 
 def number_in(text: str) -> int:
-    """Parse the number in a step. Raises WrongStep."""
+    """Parse a numeric argument of a step. Raises WrongStep unless it is an integer from 1 to `_HIGHEST_NUMBER`."""
     if not (text.isdecimal() and len(text) < 9 and 1 <= int(text) <= _HIGHEST_NUMBER):
         raise WrongStep(f"{text[:20]!r} is not a number from 1 to {_HIGHEST_NUMBER}")
     return int(text)
@@ -71,7 +71,10 @@ def check_names(names: list[str]) -> None:
 
 
 def parse_voters(words: Sequence[str]) -> dict[str, list[int]]:
-    """Return the terms of each voter's log, from the words of the step `voters`. The list is empty if no log is given."""
+    """Parse the arguments of the step `voters`, such as `n1:1,2 n2`. Raises WrongStep.
+
+    Return a dict that maps each voter's name to the terms of its log entries. The list is empty for a voter without a given log.
+    """
     try:
         check_names([word.partition(":")[0] for word in words])
         written = dict(word.partition(":")[::2] for word in words)
@@ -83,7 +86,7 @@ def parse_voters(words: Sequence[str]) -> dict[str, list[int]]:
 
 
 def _check_logs(logs: list[list[int]]) -> None:
-    """Refuse terms that no run of Raft can leave behind."""
+    """Raise WrongStep if Raft could never produce these logs. Each log is given as the list of its entries' terms."""
     if any(terms[0] != 1 or terms != sorted(terms) for terms in logs):
         raise WrongStep("the terms of a log begin with 1, and never fall")
     for one, other in combinations(logs, 2):
@@ -101,7 +104,10 @@ def _verb(word: str) -> str:
 
 
 class StepRunner(ABC, Generic[ClusterType]):
-    """Runs steps on a cluster, and describes what happens. A subclass adds the steps that concern its kind of node."""
+    """Runs steps on a cluster, and describes what happens.
+
+    A subclass adds the steps that depend on the Raft implementation of the nodes, which is either hraft's or a student's.
+    """
 
     #: The explanations of the notation that this runner uses.
     NOTES: ClassVar[tuple[Note, ...]]
@@ -109,19 +115,20 @@ class StepRunner(ABC, Generic[ClusterType]):
     cluster: ClusterType
 
     def __init__(self) -> None:
-        #: The description of the current step, line by line.
+        #: The output lines of the current step.
         self.told: list[str] = []
-        #: The steps that lead to the current state.
+        #: The steps that have led to the current state. `undo` replays them, without the last ones.
         self.played: list[str] = []
-        #: Whether the caller shows the state of all nodes after each step. Then the description does not repeat that state.
+        #: Whether the caller prints a table of all nodes after each step. If so, the step's own output leaves out the nodes'
+        #: state.
         self.has_table = False
-        #: Gets each line of the description, at the latest when the step ends.
+        #: A callback that receives each output line of a step, at the latest when the step ends.
         self.on_line: Callable[[str], object] = lambda line: None
         self._flushed_count = 0
 
     @property
     def harm(self) -> str | None:
-        """The failure that has ended the run."""
+        """A description of the failure that ended the run, or None if there has been no failure."""
         return self.cluster.harm
 
     def conclusion(self) -> list[str]:
@@ -133,7 +140,10 @@ class StepRunner(ABC, Generic[ClusterType]):
         """Return the node and the command of each write that has no response yet."""
 
     def play(self, line: str) -> list[str]:
-        """Run one step, and return its description, followed by the conclusion if the step has failed. Raises WrongStep."""
+        """Parse and run one step, and return its output lines. Raises WrongStep.
+
+        If the step causes a failure, such as a safety violation, the output ends with the lines from `conclusion`.
+        """
         step = re.split(r"(?:^|\s)#", without_prompt(line))[0].strip()
         if step.lower().startswith(_LINK_STEPS):
             step = re.sub(r"\s*(->|→)\s*", "->", step)
@@ -167,15 +177,15 @@ class StepRunner(ABC, Generic[ClusterType]):
 
     @abstractmethod
     def _run(self, verb: str, words: list[str]) -> None:
-        """Call the method of a step, and handle the failures of the nodes."""
+        """Call the method that implements the step `verb` with the arguments `words`, and handle any errors of the nodes."""
 
     @abstractmethod
     def _replay(self, steps: list[str]) -> None:
-        """Take over the state that these steps lead to, without describing them."""
+        """Reset the cluster to the state that results from running `steps` from the beginning. Produce no output for them."""
 
     @abstractmethod
     def _hand_in(self, envelope: Any) -> None:
-        """Deliver a message that has left the wire, and describe what its receiver does."""
+        """Deliver a message that was already removed from `cluster.wire`, and describe what its receiver does."""
 
     @abstractmethod
     def _tell(self, name: str) -> None:
@@ -287,7 +297,12 @@ class StepRunner(ABC, Generic[ClusterType]):
     # --- the wire --------------------------------------------------------------------------------
 
     def _selections(self, targets: tuple[str, ...]) -> Iterator[list[Any]]:
-        """Yield the messages for the nodes among `targets`, and then for each link, so that a link can carry a response."""
+        """Yield the lists of waiting messages that `targets` selects. Without targets, yield one list of all messages.
+
+        A target is a receiving node, such as `n2`, or a link, such as `n1->n2`. The messages for all named nodes come first,
+        followed by one list for each link. Each list is computed only after the caller has handled the previous list, so `deliver
+        n1->n2 n2->n1` delivers both a request and its response.
+        """
         nodes = [target for target in targets if "->" not in target]
         if nodes or not targets:
             yield [envelope for envelope in self.cluster.wire if not targets or envelope.to in nodes]
@@ -303,7 +318,7 @@ class StepRunner(ABC, Generic[ClusterType]):
         return selected
 
     def _take(self, envelope: Any) -> None:
-        """Remove a message from the wire. It is found by its identity, because equal messages can wait together."""
+        """Remove a message from `cluster.wire`. Compare by identity, because several equal messages can be waiting at once."""
         wire = self.cluster.wire
         for position, other in enumerate(wire):
             if other is envelope:

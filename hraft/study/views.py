@@ -1,4 +1,7 @@
-"""What the steps, the table and the page need from a cluster, whether its nodes run hraft's Raft or a student's."""
+"""The cluster interface that the steps, the table of nodes and the HTML page use.
+
+The interface is the same whether the nodes run hraft's Raft or a student's implementation.
+"""
 
 from __future__ import annotations
 
@@ -7,14 +10,17 @@ from typing import Any, NamedTuple, Protocol
 
 
 class EntryView(NamedTuple):
-    """A log entry as it is shown. Its term is 0 if a snapshot has replaced it."""
+    """A log entry for display. `term` is 0 if a snapshot has replaced the entry."""
 
     term: int
     word: str
 
 
 class NodeView(NamedTuple):
-    """The state of a node. If the role is "down", this is the state on its disk, which has no commit index."""
+    """A node's state for display.
+
+    If `role` is "down", the fields describe the node's disk. `commit_index` is then None, because it is not stored on disk.
+    """
 
     name: str
     role: str
@@ -28,11 +34,11 @@ class NodeView(NamedTuple):
 class SteppedCluster(Protocol):
     """A cluster in which a message is only delivered when a step asks for that."""
 
-    #: The messages that wait, oldest first. Each envelope has `sender`, `to` and `message`.
+    #: The messages that were sent but not yet delivered, oldest first. Each item has `sender`, `to` and `message`.
     wire: list[Any]
     #: Groups of nodes that exchange no messages with the other nodes.
     partitions: list[frozenset[str]]
-    #: The failure that has ended the run, as a sentence.
+    #: A sentence that describes the failure that ended the run, or None if there has been no failure.
     harm: str | None
 
     @property
@@ -46,13 +52,13 @@ class SteppedCluster(Protocol):
         """Return a message as one line."""
 
     def label_of(self, message: Any) -> str:
-        """Return the few letters that fit on the arrow of a message."""
+        """Return a short label for the message's arrow in the sequence diagram."""
 
     def deliver(self, envelope: Any) -> None:
         """Pass a message to its receiver, unless the receiver is down."""
 
     def settle(self, name: str) -> None:
-        """Put the messages of a node on the wire. The cluster calls this after each event of the node."""
+        """Append a node's outgoing messages to `wire`. The cluster calls this after each event that the node handles."""
 
     def crash(self, name: str) -> None:
         """Stop a node at once."""

@@ -1,4 +1,5 @@
-"""What must hold in every world.
+"""The checks that must pass in every simulation run.
 
-`marks`, `disk_check` and `safety` observe a world, and `checked_world` is a world with all of them. `store_check` ends a run.
+`marks` (coverage points), `disk_check` and `safety` observe a run while it is in progress. `checked_world` sets up a simulation
+with all of these observers. `store_check` checks the key-value store at the end of a run.
 """

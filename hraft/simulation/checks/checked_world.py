@@ -1,4 +1,4 @@
-"""A simulated world that is checked after every event, and what its faults wait for."""
+"""A simulation that is checked after every event, and hooks that inject a fault when a certain event happens."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from hraft.simulation.machine.world import World
 
 
 class CheckedWorld(World):
-    """A world with safety checks and coverage marks."""
+    """A simulation with all safety checks, which also counts the coverage points that it reaches."""
 
     def __init__(self, shape: Shape, application: Application | None = None) -> None:
         super().__init__(shape, application)
@@ -29,15 +29,19 @@ class CheckedWorld(World):
 
 
 class PendingFaults(Observer):
-    """Faults that wait for a moment. A new one replaces the one that waits for the same moment."""
+    """Holds callbacks that inject a fault when a certain event happens, such as the next election.
+
+    There is one callback for each kind of event, so a new fault replaces the fault that was waiting for the same event.
+    """
 
     def __init__(self) -> None:
-        #: Called for each save that is durable but not yet known to its node.
+        #: Called after each log write has become durable, before the node receives the result.
         self.after_save: Callable[[SimulatedNode, Save], None] | None = None
-        #: Called once: for the next node that becomes leader, and for the leader when the next write is acknowledged.
+        #: Called once, with the next node that becomes the leader.
         self.after_election: Callable[[SimulatedNode], None] | None = None
+        #: Called once, with the leader, when the next write is acknowledged to a client.
         self.after_acknowledgement: Callable[[SimulatedNode], None] | None = None
-        #: Until then, a membership change that was requested may still be committed.
+        #: The simulated time until which a requested membership change may still be committed.
         self.member_change_ends_at = 0.0
 
     def saved(self, node: SimulatedNode, save: Save) -> None:
@@ -50,7 +54,7 @@ class PendingFaults(Observer):
             fault(node)
 
     def write_acknowledged(self, leader: SimulatedNode) -> None:
-        """Called by clients."""
+        """Run the `after_acknowledgement` fault, if one is set. Simulated clients call this when a write is acknowledged."""
         fault, self.after_acknowledgement = self.after_acknowledgement, None
         if fault is not None:
             fault(leader)

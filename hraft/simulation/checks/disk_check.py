@@ -1,6 +1,7 @@
-"""Checks that every start of a node finds on its disk what was saved before, after any crash and with damaged files.
+"""Checks that a starting node recovers everything that it had saved, after any crash, and that it detects damaged files.
 
-Simulated disks lose writes without fsync, so a save that returns before its data is durable is found at the next start.
+In a crash, a simulated disk loses writes that were not fsynced. So if a save returns before its data is durable, the check at the
+next start detects the bug.
 """
 
 from __future__ import annotations
@@ -26,9 +27,9 @@ _KEPT_TERMS_COUNT = 2_000
 
 @dataclass(slots=True)
 class ExpectedDisk:
-    """What must be durable on one disk: the hard state, the terms of the log's entries, and the newest snapshot.
+    """What must be durable on one disk: the hard state (term and vote), the terms of the log entries, and the newest snapshot.
 
-    `terms` maps indexes to terms. It includes the entry before the first one of the log.
+    `terms` maps log indexes to terms. It also includes the entry that precedes the first entry in the log.
     """
 
     hard_state: HardState = HardState()
@@ -39,13 +40,13 @@ class ExpectedDisk:
     pending: Save | None = None
 
     def holds(self, index: int, term: int) -> bool:
-        """Return whether that entry is in the log or covered by the snapshot."""
+        """Return whether the entry with this index and term is in the log, or is covered by the snapshot."""
         if index <= self.snapshot_id.index:
             return True
         return index <= self.last_index and self.terms.get(index) == term
 
     def save(self, save: Save) -> None:
-        """Apply a save that has returned."""
+        """Update the expected contents after `save` has been written successfully."""
         self.pending = None
         self.hard_state = save.hard_state
         if save.install is not None:
@@ -62,10 +63,10 @@ class ExpectedDisk:
             self.last_index = entry.index
 
     def add_snapshot(self, snapshot: Snapshot) -> None:
-        """Apply a snapshot that was written. It may be ahead of the log."""
+        """Update the expected contents after a snapshot has been written. The snapshot may be ahead of the log on disk."""
         if snapshot.index > self.snapshot_id.index:
             self.snapshot_id = snapshot.id
-        if len(self.terms) > 2 * _KEPT_TERMS_COUNT:  # Bound the memory.
+        if len(self.terms) > 2 * _KEPT_TERMS_COUNT:  # Forget the terms of old entries, to limit memory use.
             floor = min(self.snapshot_id.index, self.last_index) - _KEPT_TERMS_COUNT
             self.terms = {index: term for index, term in self.terms.items() if index >= floor}
 
@@ -73,9 +74,10 @@ class ExpectedDisk:
         return replace(self, terms=dict(self.terms))
 
     def matches(self, recovered: Recovered) -> bool:
-        """Return whether a start found exactly this, or this with a newer snapshot, which was being written.
+        """Return whether the data that a node recovered at startup equals the expected contents.
 
-        A snapshot that is ahead of the log, or has another entry at its index, replaces the log.
+        The recovered snapshot may be newer than expected, because the node may have crashed while writing it. If the snapshot is
+        ahead of the log, or conflicts with the log entry at its index, the snapshot is expected to replace the log.
         """
         found = recovered.snapshot.id if recovered.snapshot else ORIGIN
         if found.index < self.snapshot_id.index or (found.index == self.snapshot_id.index and found != self.snapshot_id):
@@ -92,7 +94,7 @@ class ExpectedDisk:
         )
 
     def check(self, recovered: Recovered) -> None:
-        """Check what a start has found. Raises Violation."""
+        """Raise Violation unless the data that a node recovered at startup is one of the possible contents of this disk."""
         if any(disk.matches(recovered) for disk in self._possible_disks()):
             return
         snapshot = recovered.snapshot.id if recovered.snapshot else ORIGIN
@@ -105,7 +107,10 @@ class ExpectedDisk:
         )
 
     def _possible_disks(self) -> Iterator[ExpectedDisk]:
-        """Yield what a start may find after a crash during a save: nothing of it, all of it, or only its snapshot."""
+        """Yield the possible disk contents after a crash.
+
+        If the crash interrupted a save, the disk may have none of that save, all of it, or only its snapshot.
+        """
         yield self
         if self.pending is not None:
             after = self.copy()
@@ -117,7 +122,7 @@ class ExpectedDisk:
                 yield installed
 
     def reset(self, recovered: Recovered) -> None:
-        """Expect from now on what a start has found."""
+        """Replace the expected contents with the data that a node has just recovered at startup."""
         self.pending = None
         found = recovered.snapshot.id if recovered.snapshot else ORIGIN
         self.hard_state, self.snapshot_id = recovered.hard_state, found
@@ -127,10 +132,11 @@ class ExpectedDisk:
 
 
 class DiskChecks(Observer):
-    """Checks that every start finds what was saved before, and knows what is durable on each disk."""
+    """Tracks what must be durable on each node's disk, and checks that the node recovers it at every start."""
 
     def __init__(self) -> None:
-        #: By node id, and whether its first disk was replaced by an empty one.
+        #: The expected contents of each disk, keyed by (node id, is_wiped). So a node's original disk and the empty disk that
+        #: replaced it are tracked separately.
         self._expected: defaultdict[tuple[str, bool], ExpectedDisk] = defaultdict(ExpectedDisk)
 
     def expected(self, node: SimulatedNode) -> ExpectedDisk:
@@ -138,7 +144,7 @@ class DiskChecks(Observer):
         return self._expected[node.node_id, node.is_wiped]
 
     def expected_before_wipe(self, node_id: str) -> ExpectedDisk:
-        """Return what must be, or was, on the first disk of a node."""
+        """Return the expected contents of a node's original disk, even if that disk has since been wiped."""
         return self._expected[node_id, False]
 
     def recovered(self, node: SimulatedNode, recovered: Recovered) -> None:
@@ -156,7 +162,7 @@ class DiskChecks(Observer):
         self.expected(node).add_snapshot(snapshot)
 
     def check_after_power_cut(self, node: SimulatedNode) -> None:
-        """Check what the disk would hold after a power cut now that loses everything without fsync (D14). Raises Violation."""
+        """Check that the node would recover all saved data if a power cut now lost every unsynced write. Raises Violation."""
         self.expected(node).check(_start(node.disk.after_crash(_lose_everything), CLUSTER_ID).log)
 
 
@@ -167,13 +173,16 @@ _BATCH = b'{"batch":'
 
 
 class _Found(NamedTuple):
-    """What a start finds: the log, and the lines of the snapshot."""
+    """What a starting node reads from its disk: the log, and the lines of the snapshot."""
 
     log: Recovered
     lines: list[bytes]
 
     def lacks(self, intact: _Found) -> bool:
-        """Return whether something of `intact` is lost. The snapshot may be older, and entries that it covers may be missing."""
+        """Return whether any data is lost, compared with `intact`, which was read from the undamaged disk.
+
+        An older snapshot does not count as a loss. Nor do missing entries that the snapshot covers.
+        """
         entries, covered_index = {entry.index: entry for entry in self.log.entries}, _snapshot_index(self.log)
         return (
             self.log.hard_state != intact.log.hard_state
@@ -192,9 +201,11 @@ def _last_index(log: Recovered) -> int:
 
 
 def check_damaged_copies(disk: SimulatedDisk, cluster_id: str, random: Random) -> None:
-    """Flip bits and remove or empty files in copies of a disk. A start must refuse each copy, or find what it finds otherwise.
+    """Check that recovery detects damaged files. Raises Violation if it loses data without an error.
 
-    The last batch of the log is not damaged, because that can look like a save that a crash interrupted. Raises Violation.
+    The check makes copies of `disk`, and in each copy flips a bit, or removes or empties a file. Recovery must either reject the
+    copy, or find the same data as on the undamaged disk. No bit is flipped in the last batch of the log, because such damage can
+    look like a write that a crash interrupted.
     """
     intact = _start(disk.after_crash(_lose_nothing), cluster_id)
     for _ in range(_DAMAGES_COUNT):
@@ -209,7 +220,7 @@ def check_damaged_copies(disk: SimulatedDisk, cluster_id: str, random: Random) -
 
 
 def _start(disk: SimulatedDisk, cluster_id: str) -> _Found:
-    """Return what a start finds on a disk. Raises Violation if it refuses the disk."""
+    """Read a disk as a starting node does, and return the data. Raises Violation if the storage rejects the disk."""
     storage = Storage(disk, disk.root, cluster_id)
     with _reporting_refusal():
         log = storage.recover()
@@ -221,7 +232,7 @@ def _start(disk: SimulatedDisk, cluster_id: str) -> _Found:
 
 @contextmanager
 def _reporting_refusal() -> Iterator[None]:
-    """Raise Violation if the storage refuses its disk."""
+    """Turn the errors with which the storage rejects a corrupt or unknown file into a Violation."""
     try:
         yield
     except (LogCorrupted, FormatUnknown) as error:
@@ -229,7 +240,7 @@ def _reporting_refusal() -> Iterator[None]:
 
 
 def _flip_bit(disk: SimulatedDisk, random: Random) -> str:
-    """Flip one bit. Return a description, or "" if there is no bit to flip."""
+    """Flip one random bit of a random file. Return a description of the damage, or "" if no bit was flipped."""
     contents = disk.contents()
     if not contents:
         return ""
@@ -246,7 +257,7 @@ def _flip_bit(disk: SimulatedDisk, random: Random) -> str:
 
 
 def _remove_file(disk: SimulatedDisk, random: Random) -> str:
-    """Remove or empty a file. Return a description, or "" if there is none."""
+    """Remove or empty a random file. Return a description of the damage, or "" if the disk has no files."""
     paths = list(disk.contents())
     if not paths:
         return ""
@@ -259,7 +270,7 @@ def _remove_file(disk: SimulatedDisk, random: Random) -> str:
 
 
 def without_files(disk: SimulatedDisk, paths: Iterable[str], cluster_id: str) -> SimulatedDisk | None:
-    """Return a copy of a disk without these files, or None if a start would refuse it."""
+    """Return a copy of `disk` without the files `paths`, or None if a starting node would reject that copy."""
     copy = disk.after_crash(_lose_nothing)
     for path in paths:
         copy.remove(path)
@@ -282,10 +293,17 @@ def _lose_everything(low: int, high: int) -> int:
 
 
 def check_torn_save(disk: SimulatedDisk, cluster_id: str, shape: Shape, random: Random) -> None:
-    """Tear a large save on a copy of a disk, and check that later saves survive another power cut (D5). Raises Violation.
+    """Check that the storage recovers from a torn (partly written) log batch. Raises Violation.
 
-    The crashes of a simulation run rarely tear a save. Even then, the next saves usually overwrite the torn batch, which hides a
-    start that has not removed it. So the torn batch here is larger than a segment, and the next saves cover only a part of it.
+    The check works on a copy of `disk`:
+
+    1. It cuts the power during a large save.
+    2. It recovers the storage, and makes a few smaller saves.
+    3. It cuts the power again, and checks that the smaller saves have survived.
+
+    The random crashes of a simulation run rarely tear a save. Even when they do, the following saves usually overwrite the torn
+    batch, which would hide a recovery that failed to remove the batch. So the torn batch here is larger than a log segment, and
+    the following saves overwrite only a part of it.
     """
     disk = disk.after_crash(_lose_nothing)
     expected = ExpectedDisk()
@@ -303,7 +321,8 @@ def check_torn_save(disk: SimulatedDisk, cluster_id: str, shape: Shape, random: 
         recovered = storage.recover()
     expected.check(recovered)
     expected.reset(recovered)
-    # Two of these saves fill any segment, so at least one new segment follows the segment with the torn batch.
+    # Make three saves of half a segment each. Two of them fill any segment, so at least one new segment follows the segment with
+    # the torn batch.
     for _ in range(3):
         save = _next_save(expected, shape.segment_bytes // 2)
         storage.save(save)

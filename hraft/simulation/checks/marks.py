@@ -1,6 +1,7 @@
-"""Coverage marks: rare situations that a simulation run should have met, or it proves less than it seems to.
+"""Coverage points ("marks"): rare situations that the simulation runs are expected to reach.
 
-`Marks` detects most of them as an observer of the nodes. None of them is an error.
+None of these situations is an error. But if the runs never reach one of them, their success proves less than it seems to. `Marks`
+detects most of the situations by observing the nodes.
 """
 
 from __future__ import annotations
@@ -122,7 +123,7 @@ NAMES = (
 
 
 class Marks(Observer):
-    """Counts the marks that one world has hit."""
+    """Counts how often one simulation run has reached each coverage point in `NAMES`."""
 
     def __init__(self) -> None:
         self.counts: Counter[str] = Counter()
@@ -162,7 +163,10 @@ class Marks(Observer):
                 self.hit("the feature level was raised")
 
     def node_changed(self, node: SimulatedNode, before: Facts | None, after: Facts, state: RaftState) -> None:
-        """Compare a node before and after an event."""
+        """Compare a node's state before and after an event, and count the coverage points that it has reached.
+
+        `before` is None for the first event after the node has started.
+        """
         if after.role is not (before.role if before else Role.FOLLOWER) or (before and after.hard_state != before.hard_state):
             self._role_changed(node, before, after, state)
         if state.commit_index > state.persistence.persisted_index and (
@@ -176,7 +180,8 @@ class Marks(Observer):
         if runtime.corruption_check.compared_count != self._compared_counts[node.node_id]:
             self._compared_counts[node.node_id] = runtime.corruption_check.compared_count
             self.hit("members compared their states")
-        # A node's own snapshot never changes the commit index.
+        # If the commit index has moved to exactly the snapshot index, the node has installed a snapshot from the leader. A
+        # snapshot that the node takes itself never changes the commit index.
         if before is not None and before.commit_index != after.commit_index == state.snapshot_index:
             self._installed(before, state.log.last_index > state.snapshot_index, state.persistence.in_flight)
 
@@ -214,7 +219,7 @@ class Marks(Observer):
             self.hit("an installed snapshot replaced a longer log")
 
     def truncated(self, node: SimulatedNode, dropped: Sequence[Entry], state: RaftState) -> None:
-        """Called when a log has dropped these entries, for others or for a snapshot."""
+        """Count the coverage points for a log truncation. Other entries or a snapshot have replaced the `dropped` entries."""
         if state.snapshot_index >= dropped[0].index:
             return
         self.hit("an uncommitted tail was replaced")
@@ -302,7 +307,7 @@ class Marks(Observer):
         self.request_failed(error)
 
     def request_failed(self, error: BaseException | None) -> None:
-        """Called when a request has failed."""
+        """Count the coverage point, if there is one, that the error of a failed request indicates."""
         text = str(error)
         if isinstance(error, ReadFailed) and "changed before" in text:
             self.hit("a read failed because the leader changed")
@@ -310,7 +315,12 @@ class Marks(Observer):
             self.hit("a change was refused because of another one")
 
 
-#: Random worlds hardly ever meet this: it takes a lost answer to a probe with uncommitted entries, a snapshot among those
-#: entries, and lost heartbeats during its transfer. tests/slow/simulation/test_scenarios_snapshots.py arranges it.
+#: Coverage points that random runs are not required to reach, because they hardly ever do. This one needs three coincidences:
+#:
+#: 1. A follower's response to a probe (an AppendEntries message) with uncommitted entries is lost.
+#: 2. The leader takes a snapshot that ends within those entries.
+#: 3. The heartbeats are lost while the leader transfers that snapshot.
+#:
+#: tests/slow/simulation/test_scenarios_snapshots.py arranges this sequence on purpose.
 _ARRANGED = ("an installed snapshot kept the rest of the log",)
 _KNOWN = frozenset((*NAMES, *_ARRANGED))

@@ -1,7 +1,7 @@
-"""Raft's safety properties, checked over all nodes of a world after every event.
+"""Checks Raft's safety properties across all nodes of a simulation, after every event.
 
-`MessageChecks` compares each message with the sender's disk, `CommittedLog` collects what the cluster has agreed on, and
-`SafetyChecks` observes the nodes. It only examines what has changed since its last check, so a long log costs nothing.
+`MessageChecks` compares each message with the sender's disk. `CommittedLog` collects what the cluster has agreed on.
+`SafetyChecks` observes the nodes, and examines only what has changed since its last check, so a long log does not slow it down.
 """
 
 from __future__ import annotations
@@ -43,9 +43,9 @@ from hraft.simulation.machine.trace import Violation
 
 
 class MessageChecks(Observer):
-    """Checks that the content of a message is durable on the sender's disk before it is sent (Section 3.8).
+    """Checks that the state that a message reports is durable on the sender's disk before the message is sent (Section 3.8).
 
-    Votes are remembered, so a second vote in a term is found even if the node has crashed in between (E2).
+    This class also records every vote. So it detects a second vote in the same term even if the node crashed between the two.
     """
 
     def __init__(self, nodes: dict[str, SimulatedNode], disks: DiskChecks) -> None:
@@ -59,8 +59,9 @@ class MessageChecks(Observer):
             raise Violation("a node sends nothing after a disk failure", f"{node.node_id} sends {envelope}")
         message, expected = envelope.message, self._disks.expected(node)
         if message.term < expected.hard_state.term:
-            # The sender's disk already prevents anything new in that old term. But a vote still counts if its candidate has
-            # not seen the later term yet.
+            # The sender has already saved a later term, so it cannot promise anything new in the message's term, and there is
+            # nothing to compare with its disk. A granted vote is still recorded, because it counts if the candidate has not seen
+            # the later term yet.
             if isinstance(message, RequestVoteResponse) and message.vote_granted:
                 self._record_vote(node, message.term, envelope.to)
             return
@@ -86,7 +87,7 @@ class MessageChecks(Observer):
             self._check_transfer(node, envelope)
 
     def has_voted(self, node_id: str, term: int, candidate: str) -> bool:
-        """Return whether that node has sent a vote for the candidate."""
+        """Return whether the node `node_id` has sent a vote for `candidate` in `term`."""
         return self._votes.get((node_id, term)) == candidate
 
     def _record_vote(self, node: SimulatedNode, term: int, candidate: str) -> None:
@@ -102,7 +103,8 @@ class MessageChecks(Observer):
 
     def _check_acknowledged(self, node: SimulatedNode, match_index: int, envelope: Envelope | ChunkEnvelope) -> None:
         log, expected = node.state.log, self._disks.expected(node)
-        # After a change of term, the log in memory may have other entries at these indexes, which are not saved yet.
+        # Compare the disk with the log in memory only if the node is still in the message's term. After a term change, the log in
+        # memory may have different entries at these indexes, which are not saved yet.
         is_present = envelope.message.term == node.state.term and match_index > log.base.index
         if max(expected.last_index, expected.snapshot_id.index) < match_index or (
             is_present and not expected.holds(match_index, log.term_at(match_index))
@@ -113,21 +115,23 @@ class MessageChecks(Observer):
         self, node: SimulatedNode, message: RequestVote | PreVote, envelope: Envelope | ChunkEnvelope
     ) -> None:
         if node.role not in (Role.PRE_CANDIDATE, Role.CANDIDATE):
-            return  # It has lost the election in the meantime, so the responses do not count.
+            return  # The node is not a candidate any more, so it will ignore the responses to this request.
         if message.last_log_index and not self._disks.expected(node).holds(message.last_log_index, message.last_log_term):
             raise self._violation("a candidate has its log on disk", node, envelope)
 
     def _check_transfer(self, node: SimulatedNode, envelope: Envelope | ChunkEnvelope) -> None:
         if envelope.message.term != node.state.term:
-            return  # A later leader has changed the log in the same turn. The target ignores the message.
+            # A leader of a later term changed this node's log in the same event loop iteration in which this node queued the
+            # TimeoutNow message. There is nothing to check, because the transfer target ignores the outdated message.
+            return
         last = node.state.log.last
         target, leading = self._nodes[envelope.to], node.state.leadership
         if leading is not None and leading.transfer is None:
-            # The leader has given up in the same turn, and may have accepted entries since. The others do not elect the target
-            # without them.
+            # The leader aborted the transfer in the same event loop iteration, and may have appended entries since. The target
+            # may lack those entries. That is safe, because the other nodes do not elect the target without them.
             return
         if target.is_wiped and (leading is None or not leading.progress[envelope.to].is_wiped):
-            return  # The leader cannot have noticed yet that the disk was wiped.
+            return  # The target's disk was wiped, but the leader cannot have detected that yet.
         if not self._disks.expected(target).holds(last.index, last.term):
             raise self._violation("leadership is transferred to a node with the whole log on disk", node, envelope)
 
@@ -140,19 +144,20 @@ class MessageChecks(Observer):
 class CommittedLog:
     """What the cluster has agreed on: all committed entries, the results of applying them, and the leader of each term.
 
-    It also contains every entry that was ever in a log. Each fact is recorded when the first node shows it; a node that
-    contradicts it later breaks a safety property.
+    This class also stores every entry that was ever in any node's log, committed or not. Each fact is recorded when it is first
+    seen on a node. A node that later contradicts a recorded fact violates a safety property.
     """
 
     def __init__(self) -> None:
-        #: By index and term: the entry, and the term of the one before it.
+        #: Every entry seen so far. Maps (index, term) to the entry and the term of the preceding entry.
         self._known: dict[tuple[int, int], tuple[Entry, int]] = {}
-        #: The committed entries, from index 1, and for each the term of the leader that committed it.
+        #: The committed entries, starting at index 1.
         self.entries: list[Entry] = []
+        #: For each item of `entries`, the term of the leader that committed it.
         self._commit_terms: list[int] = []
         #: The committed configurations with their indexes.
         self._configurations: list[tuple[int, Configuration]] = []
-        #: By index: the command that was applied, and its result.
+        #: Maps a log index to the command that was applied at that index and its result.
         self._applied: dict[int, tuple[bytes, Any]] = {}
         #: The leader of each term.
         self.leaders: dict[int, str] = {}
@@ -160,9 +165,9 @@ class CommittedLog:
     # --- logs ------------------------------------------------------------------------------------
 
     def appended(self, node_id: str, entry: Entry, previous_term: int) -> bool:
-        """Record that a node's log has this entry after one of the term `previous_term`. Return whether the entry is new.
+        """Record that a node's log has `entry`, preceded by an entry of `previous_term`. Return whether no log had it before.
 
-        Raises Violation of Log Matching, which includes Leader Append-Only.
+        Raises Violation if this contradicts the Log Matching property. The check also covers Leader Append-Only.
         """
         known = self._known.get((entry.index, entry.term))
         if known is None:
@@ -180,7 +185,10 @@ class CommittedLog:
     # --- leaders ---------------------------------------------------------------------------------
 
     def elected(self, node_id: str, term: int) -> bool:
-        """Record the leader of a term. Return whether it is new. Raises Violation of Election Safety."""
+        """Record the leader of a term, and return True if the term had no recorded leader before.
+
+        Raises Violation if another node has led this term (Election Safety).
+        """
         leader = self.leaders.get(term)
         if leader is not None and leader != node_id:
             raise Violation("Election Safety", f"{leader} and {node_id} both lead term {term}")
@@ -188,7 +196,7 @@ class CommittedLog:
         return leader is None
 
     def committed_before(self, term: int) -> EntryId:
-        """Return the last entry that a leader of an earlier term has committed."""
+        """Return the id of the last entry that a leader of a term before `term` committed, or `ORIGIN` if none did."""
         place = len(self.entries)
         while place and self._commit_terms[place - 1] >= term:
             place -= 1
@@ -201,15 +209,15 @@ class CommittedLog:
         return len(self.entries)
 
     def has_committed_in(self, term: int) -> bool:
-        """Return whether an entry of that term is committed."""
+        """Return whether an entry of `term`, or of a later term, is committed."""
         return bool(self.entries) and self.entries[-1].term >= term
 
     def has_been_voter(self, node_id: str, address: str) -> bool:
-        """Return whether a configuration was committed that has the node as a voter at that address."""
+        """Return whether any committed configuration has listed the node as a voter with this address."""
         return any(configuration.voters.get(node_id) == address for _, configuration in self._configurations)
 
     def check_snapshot(self, node_id: str, snapshot: Snapshot) -> None:
-        """Check that a snapshot ends with a committed entry, and has the configuration as of that entry (S14)."""
+        """Check that a snapshot ends with a committed entry, and contains the cluster configuration as of that entry."""
         if snapshot.index > self.commit_index:
             raise Violation("a snapshot of what is not committed", f"{node_id}: {snapshot.id}")
         self.check_committed(node_id, snapshot.id)
@@ -218,7 +226,7 @@ class CommittedLog:
             raise Violation("a snapshot has the members as of its entry", f"{node_id}: {snapshot}, not {before[-1]}")
 
     def check_committed(self, node_id: str, entry_id: EntryId) -> None:
-        """Check an entry that a node regards as committed."""
+        """Check that an entry that a node regards as committed has the same term as the committed entry at that index."""
         known = self.entries[entry_id.index - 1]
         if known.term != entry_id.term:
             raise Violation("State Machine Safety", f"{node_id} takes {entry_id} for committed, others {known.id}")
@@ -240,7 +248,7 @@ class CommittedLog:
     # --- what is applied -------------------------------------------------------------------------
 
     def result_at(self, index: int) -> Any:
-        """Return the result of applying the entry. Raises KeyError if no node has applied it yet."""
+        """Return the result of applying the entry at `index`. Raises KeyError if no node has applied that entry yet."""
         return self._applied[index][1]
 
     def applied(self, node_id: str, index: int, command: bytes, result: Any) -> None:
@@ -265,16 +273,16 @@ class _Checked:
     entries: list[Entry] = field(default_factory=list)
     commit_index: int = 0
     snapshot_index: int = 0
-    #: The index of a configuration that the node has created in its last event, or 0.
+    #: The index of the configuration entry that the node created in its last event, or 0 if it created none.
     new_configuration_index: int = 0
 
 
-#: Parts of commands that need feature level 1.
+#: Byte strings that identify commands that need feature level 1. A node at level 0 must never apply such a command.
 _LATER: Final = (b'"only_live":true', b'"user_set"', b'"user_remove"')
 
 
 class SafetyChecks(Observer):
-    """The five safety properties of Raft's Figure 3.2, the invariants of `hraft.raft`, and the rules for membership changes."""
+    """Checks Raft's five safety properties (Figure 3.2), the invariants of `hraft.raft`, and the membership change rules."""
 
     def __init__(self, nodes: dict[str, SimulatedNode], disks: DiskChecks, messages: MessageChecks, marks: Marks) -> None:
         self._nodes = nodes
@@ -296,7 +304,7 @@ class SafetyChecks(Observer):
             raise Violation("a node stopped without a disk failure", f"{node.node_id}: {reason}")
 
     def joined(self, node: SimulatedNode, address: str, role: str) -> None:
-        if role == "voter":  # Commits are announced after the event.
+        if role == "voter":  # Check in a separate event, because `committed_log` is only updated after the current event.
             node.world.clock.schedule(0.0, None, self._check_voter, (node.node_id, address))
 
     def _check_voter(self, node_id: str, address: str) -> None:
@@ -304,7 +312,10 @@ class SafetyChecks(Observer):
             raise Violation("a successful join is committed", f"{node_id} received the response that it is a voter")
 
     def not_joined(self, node: SimulatedNode, error: BaseException) -> None:
-        """Check that a node is rejected permanently only with a reason: it might be a voter that the quorum needs."""
+        """Check that a join is rejected permanently only if the node was removed or its disk was wiped.
+
+        Any other node might be a voter that the cluster needs for its quorum.
+        """
         if not isinstance(error, ChangeRefused) or error.temporary or node.is_wiped:
             return
         if not any(other.is_up and node.node_id in other.state.configuration.removed for other in self._nodes.values()):
@@ -376,10 +387,14 @@ class SafetyChecks(Observer):
             known.append(entry)
 
     def _check_configuration_change(self, node: SimulatedNode, before: list[Entry], entry: Entry, state: RaftState) -> None:
-        """Check a configuration that a leader has appended.
+        """Check a configuration entry that a leader has appended after the entries `before`.
 
-        It changes one voter at most (Section 4.1). The configuration before it is committed (M1), and so is an entry of the
-        leader's own term (M2). Entry 1 creates the cluster. Commits of the current event count, though they are checked later.
+        - The entry adds or removes at most one voter (Section 4.1).
+        - The previous configuration must be committed.
+        - An entry of the leader's own term must be committed.
+
+        Entry 1 is exempt, because it creates the cluster. Entries that were committed during the current event count as
+        committed, although `committed_log` records and checks them only later.
         """
         if entry.index == 1 or entry.configuration is None:
             return
@@ -402,7 +417,8 @@ class SafetyChecks(Observer):
             raise Violation("Election Safety", f"{node.node_id} leads term {state.term} twice")
         voters = state.configuration.voters
         votes = {voter for voter in voters if self._messages.has_voted(voter, state.term, node.node_id)}
-        # A single voter sends no RequestVote. Its own vote counts once it is on disk (E3).
+        # Take the leader's vote for itself from its disk, and not from the messages. That vote counts only once it is on disk,
+        # and the only voter of a cluster sends no RequestVote at all.
         votes.discard(node.node_id)
         if self._disks.expected(node).hard_state == HardState(state.term, node.node_id):
             votes.add(node.node_id)
@@ -429,13 +445,18 @@ class SafetyChecks(Observer):
             raise Violation("only entries of the current term are committed by counting", f"{node.node_id}: {state.commit_index}")
 
     def committed(self, node: SimulatedNode, entries: Sequence[Entry]) -> None:
-        """Check that the last of these entries is durable on a quorum of disks, regardless of acknowledgements."""
+        """Check that the last newly committed entry is durable on a quorum of disks.
+
+        The check inspects the disks themselves, and does not rely on the nodes' acknowledgements.
+        """
         entry_id, voters = entries[-1].id, node.state.configuration.voters
-        # A wiped node counts with its old disk. It never votes again, so a later leader needs the votes of a majority without
-        # it, and one of those nodes still has the entry.
+        # For a node whose disk was wiped, count what its old disk held. This is safe because the wiped node never votes again. A
+        # later leader therefore needs a majority of votes from the other nodes, and one of those voters still has the entry.
         holders = [each for each in self._nodes if self._disks.expected_before_wipe(each).holds(entry_id.index, entry_id.term)]
         if not is_majority(holders, voters) and self._checked[node.node_id].new_configuration_index > entry_id.index:
-            # The commit may have come first in this event. It is safe: each log with the new configuration has these entries.
+            # The leader also appended a new configuration in this event, and may have committed the entries before doing so. So
+            # count the voters of the previous configuration. This is safe, because every log that contains the new configuration
+            # also contains these entries.
             voters = node.state.configurations.previous.voters
         if not is_majority(holders, voters):
             raise Violation(
@@ -447,7 +468,7 @@ class SafetyChecks(Observer):
 
 
 def _check_configuration(node: SimulatedNode, state: RaftState) -> None:
-    """Check that after a truncation the last configuration in the log is in force (M3, M4)."""
+    """Check that a node whose log was truncated uses the last configuration that is left in its log, or else in its snapshot."""
     in_log = [entry.configuration for entry in state.log._entries if entry.configuration is not None]
     in_snapshot = state.snapshot.configuration if state.snapshot is not None else Configuration()
     expected = in_log[-1] if in_log else in_snapshot
@@ -456,7 +477,7 @@ def _check_configuration(node: SimulatedNode, state: RaftState) -> None:
 
 
 def _fingerprint(state: RaftState) -> tuple[object, ...]:
-    """Return a value that changes whenever a check could have another result."""
+    """Return a summary of the Raft state that the checks depend on. While the summary is unchanged, they can be skipped."""
     log, leading = state.log, state.leadership
     return (
         state.hard_state,
@@ -475,16 +496,19 @@ def _fingerprint(state: RaftState) -> tuple[object, ...]:
 
 
 class StaleReads(Observer):
-    """Checks that a restarted node serves stale reads only once it has applied what it had before.
+    """Checks that a restarted node serves stale reads only after it has reapplied the entries that it had applied before.
 
-    Stale reads may return old values, but they must not miss keys that the same node has returned earlier.
+    A stale read may return old values, but it must not miss keys that the same node has already returned.
     """
 
     def __init__(self) -> None:
         self._served_indexes: dict[tuple[str, bool], int] = {}
 
     def after_event(self, node: SimulatedNode, event: DelayedCall) -> None:
-        """Check a node. Entries applied before they were on its own disk do not count."""
+        """Check that a node that serves stale reads has not fallen behind the log index that it has served before.
+
+        Entries that the node applied before they were on its own disk do not count as served, because a crash can lose them.
+        """
         runtime = node.running.runtime
         if not runtime.catch_up.is_done:
             return
@@ -497,9 +521,10 @@ class StaleReads(Observer):
 
 
 def _may_miss_keys(node: SimulatedNode, applied_index: int, served_index: int) -> bool:
-    """Return whether there is a command among the entries that the node has not applied again.
+    """Return whether the node has yet to reapply a command after `applied_index`, up to `served_index`.
 
-    A received snapshot may have replaced these entries. They were checked before.
+    The result is also True if the log ends before `served_index`. Entries that a received snapshot has replaced are skipped,
+    because they were checked before.
     """
     log = node.state.log
     first_index, last_index = max(applied_index + 1, log.first_index), min(served_index, log.last_index)
@@ -508,12 +533,12 @@ def _may_miss_keys(node: SimulatedNode, applied_index: int, served_index: int) -
 
 
 class StaleAges(Observer):
-    """Checks that the state of a node is at most an election timeout older than the node reports."""
+    """Checks the age that a node reports for stale reads: the real age of its state may be at most an election timeout higher."""
 
     def __init__(self, clock: VirtualClock, election_timeout_seconds: float) -> None:
         self._clock = clock
         self._timeout_seconds = election_timeout_seconds
-        #: When each entry was committed, from index 1.
+        #: The simulated time at which each entry was committed. Item 0 belongs to log index 1.
         self._committed_at: list[float] = []
 
     def committed(self, node: SimulatedNode, entries: Sequence[Entry]) -> None:
@@ -526,7 +551,7 @@ class StaleAges(Observer):
             return
         real_seconds = self._clock.now - self._committed_at[applied_index]
         age_seconds = runtime.staleness.age_seconds() if real_seconds > self._timeout_seconds else None
-        # The age is measured by the node's own clock.
+        # The node measures the age with its own clock, which may drift, so scale the real age by that clock's rate.
         if age_seconds is not None and real_seconds * node.clock_rate > age_seconds + self._timeout_seconds + 1e-6:
             detail = f"{node.node_id} reports {age_seconds:.3f} s, but lacks an entry that is {real_seconds:.3f} s old"
             raise Violation("a stale read is at most an election timeout older than it says", detail)

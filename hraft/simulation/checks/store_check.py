@@ -1,4 +1,4 @@
-"""What must be true of the key-value store after each command, whatever the command was."""
+"""Checks of the invariants that the key-value store must satisfy after every command."""
 
 from __future__ import annotations
 
@@ -10,12 +10,15 @@ from hraft.kv.store import KeyValueStore
 from hraft.kv.table import KEY_OVERHEAD_BYTES
 from hraft.simulation.machine.trace import Violation
 
-#: What a store derives from its contents, and keeps up to date with each command.
+#: The store's counters, which it derives from its contents and updates with each command.
 _COUNTS = ("size_bytes", "leases_count", "ended_keys_count", "sessions_count", "history_events_count")
 
 
 def check_invariants(store: KeyValueStore, level: int) -> None:
-    """Check that the keys, the leases and the size of a store with this feature level agree. Raises Violation."""
+    """Check that a store's keys, leases and size are consistent with each other. Raises Violation.
+
+    `level` is the feature level that the store uses.
+    """
     keys_by_lease: defaultdict[int, set[bytes]] = defaultdict(set)
     size_bytes = 0
     for key, record in store.range():
@@ -36,14 +39,15 @@ def check_invariants(store: KeyValueStore, level: int) -> None:
     expected = NOT_STARTED in deadlines_ms, min(deadlines_ms - {NOT_STARTED}, default=None)
     if expected != (store.deadlines.has_unstarted, store.deadlines.next_ms):
         raise Violation("the store knows its next deadline", f"{store.deadlines.next_ms}, of {sorted(deadlines_ms)}")
-    # Level 1 leaves such keys, as hraft 0.2 does, until the level is raised.
+    # `keys_by_lease` now holds only keys whose lease has ended, and all of them must be queued for deletion. Feature level 1 is
+    # exempt: like hraft 0.2, it can leave such keys behind until the level is raised.
     if level != 1 and sum(map(len, keys_by_lease.values())) != store.ended_keys_count:
         detail = f"{store.ended_keys_count} keys wait for their deletion, but these have no lease: {dict(keys_by_lease)}"
         raise Violation("the lease of each key exists", detail)
 
 
 def check_restored(store: KeyValueStore, level: int) -> KeyValueStore:
-    """Restore a replica from a snapshot as a node does, check that it is equal, and return it. Raises Violation."""
+    """Restore a copy of `store` from its snapshot, as a node does, and return the copy. Raises Violation if they differ."""
     lines = list(store.snapshot())
     replica = store.restored(lines)
     differences = replica.use_feature_level(level)

@@ -1,5 +1,5 @@
-"""The simulator itself, which knows none of its checks. It tells each `Observer` what happens to the nodes.
+"""The simulator itself. It contains no safety checks: those are `Observer` objects, which it notifies of each node's events.
 
-Read it in this order: `process` (time and threads), `disk`, `network`, `shape` (the parameters of a world), `trace`, `node` and
-`world`.
+Read the modules in this order: `process` (time and threads), `disk`, `network`, `shape` (the parameters of a simulation run),
+`trace`, `node` and `world`.
 """

@@ -1,6 +1,7 @@
-"""A simulated disk: after a crash, writes without fsync may be lost, torn or reordered. It can be full, fail, or lack files.
+"""A simulated disk, on which a crash can lose, tear or reorder the writes that were not fsynced.
 
-For every file and directory it keeps the current content, the content as of the last fsync, and the changes in between.
+The disk can also be full, fail operations, or have missing files. For every file and directory, it stores the current content,
+the content as of the last fsync, and the changes since that fsync.
 """
 
 from __future__ import annotations
@@ -11,12 +12,14 @@ from dataclasses import dataclass, field
 from posixpath import dirname
 from typing import TypeAlias
 
-#: Writes are atomic within a sector.
+#: The size of a disk sector. A crash can tear a write only at a sector boundary.
 SECTOR_BYTES = 512
 
-#: choose(low, high) returns a number from low to high - 1. A crash loses most with `low` and least with `high - 1`.
+#: Decides what survives a crash. `choose(low, high)` returns an integer from `low` to `high - 1`. The crash loses the most data
+#: if the result is `low`, and the least if it is `high - 1`.
 Choose: TypeAlias = Callable[[int, int], int]
-#: Called with the name and path of each operation before it starts. It may raise OSError or PowerCut.
+#: A fault injection hook, which is called with the name and the path of each disk operation before the operation starts. The hook
+#: may raise OSError or PowerCut.
 Fault: TypeAlias = Callable[[str, str], None]
 
 
@@ -26,12 +29,13 @@ class PowerCut(Exception):
 
 @dataclass(slots=True)
 class _Inode:
-    """A file. A change is (offset, bytes), or (size, None) for a truncation."""
+    """A file. Each item of `changes` is `(offset, data)` for a write, or `(size, None)` for a truncation."""
 
     current: bytearray = field(default_factory=bytearray)
     synced: bytearray = field(default_factory=bytearray)
     changes: list[tuple[int, bytes | None]] = field(default_factory=list)
-    #: Changes whose fsync failed. As in Linux, a later fsync does not write them, but they may survive a crash.
+    #: The number of items at the start of `changes` whose fsync failed. As on Linux, a later fsync does not write these changes,
+    #: but they may survive a crash.
     failed_count: int = 0
 
     def change(self, offset: int, data: bytes | None) -> None:
@@ -48,7 +52,10 @@ class _Inode:
         self.failed_count = len(self.changes)
 
     def after_crash(self, choose: Choose) -> bytearray:
-        """Return the content after a crash. Each sector written since the last fsync is lost, is zero, or has survived."""
+        """Return the file's content after a crash.
+
+        Each sector written since the last fsync is either lost, or filled with zeros, or intact. `choose` decides which.
+        """
         found = bytearray(self.synced)
         for offset, data in self.changes:
             if data is None:
@@ -66,7 +73,7 @@ class _Inode:
 
 @dataclass(slots=True)
 class _Directory:
-    """The files in a directory, by name. A change maps names to files, or to None for a removed name."""
+    """The files in a directory, by name. Each item of `changes` maps names to their new files, or to None for a removal."""
 
     current: dict[str, _Inode] = field(default_factory=dict)
     synced: dict[str, _Inode] = field(default_factory=dict)
@@ -97,7 +104,8 @@ class SimulatedDisk:
     def __init__(self, root: str = "node", fault: Fault | None = None) -> None:
         self.root = root
         self.fault = fault
-        #: An operation has failed, so the node must stop. After the crash the disk works again.
+        #: Set by the fault injector when it has made a disk operation fail, so the node is expected to stop. The flag is cleared
+        #: by the crash, after which the disk works again.
         self.has_failed = False
         #: The maximum size of all files together; None for no limit.
         self.capacity_bytes: int | None = None
@@ -175,13 +183,16 @@ class SimulatedDisk:
         }
 
     def put(self, path: str, data: bytes) -> None:
-        """Write a durable file, for example a damaged one."""
+        """Create or replace a file, and make it durable at once. Tests use this to plant a damaged file, for example."""
         directory = self._directories.setdefault(dirname(path), _Directory(is_durable=True))
         directory.change({path.rpartition("/")[2]: _Inode(bytearray(data), bytearray(data))})
         directory.sync()
 
     def move_away(self, path: str) -> None:
-        """Take a file out of its directory until the next crash, as if an operator moved it away and back. It can stay open."""
+        """Remove a file from its directory until the next crash, as if an operator moved it away and later moved it back.
+
+        Open handles to the file keep working.
+        """
         del self._directory(dirname(path)).current[path.rpartition("/")[2]]
 
     def _begin(self, operation: str, path: str) -> None:
@@ -200,7 +211,7 @@ class SimulatedDisk:
         return inode
 
     def _possible_growth(self, inode: _Inode, end: int) -> int:
-        """Return by how many bytes a file can grow, at most to the size `end`."""
+        """Return how many bytes a file can grow towards the size `end` without exceeding the disk's capacity."""
         growth = max(0, end - len(inode.current))
         if self.capacity_bytes is None:
             return growth

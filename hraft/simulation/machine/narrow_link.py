@@ -1,4 +1,4 @@
-"""A simulated link with a bandwidth: its connections queue what they are given, and take turns to send parts of it."""
+"""A simulated network link with limited bandwidth. Its connections queue their messages, and take turns sending."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from twisted.internet.interfaces import IReactorTime
 from hraft.peers.interface import ForwardedResult, ForwardProposal, SnapshotChunk
 from hraft.raft.types import AppendEntries, size_of
 
-#: About the size of the names and numbers in a message.
+#: The approximate encoded size of a message without its payload, that is, of its field names and numbers.
 _FIELDS_BYTES = 150
-#: The longest turn of a connection.
+#: The longest time for which one connection sends before the link's other connection gets its turn.
 _TURN_SECONDS = 0.05
 
 
 def size_on_link(message: object) -> int:
-    """Return about how many bytes a message, a request or a response has."""
+    """Return the approximate size in bytes of a message, a request or a response."""
     match message:
         case AppendEntries():
             return _FIELDS_BYTES + size_of(message.entries)
@@ -32,15 +32,21 @@ class Waiting:
     """A message that has not crossed the link yet."""
 
     left_bytes: int
-    #: Returns whether both processes still run. Otherwise the message is lost with their connection.
+    #: Returns whether the sender and the receiver are both still running. If not, their connection is gone, and the message is
+    #: dropped.
     is_connected: Callable[[], bool]
+    #: Called when the whole message has crossed the link.
     crossed: Callable[[], None]
-    #: Called after each turn that leaves data in the queue of this connection.
+    #: Called on the first message in the queue whenever its connection has sent some data and has more left to send.
     partly_crossed: Callable[[], None]
 
 
 class NarrowLink:
-    """One direction between two nodes, with the connection for messages and that for snapshots."""
+    """One direction of a bandwidth-limited link between two nodes.
+
+    Two connections share the bandwidth and take turns sending: `messages` queues ordinary messages, and `bulk` queues snapshot
+    chunks.
+    """
 
     def __init__(self, clock: IReactorTime, bytes_per_second: float) -> None:
         self.bytes_per_second = bytes_per_second
@@ -57,7 +63,7 @@ class NarrowLink:
             self._begin_turn(queue)
 
     def flush(self) -> None:
-        """Let everything cross at once."""
+        """Pass all queued messages across the link at once, ignoring the bandwidth limit."""
         for queue in (self.messages, self.bulk):
             while queue:
                 queue.popleft().crossed()
@@ -69,7 +75,7 @@ class NarrowLink:
 
     def _end_turn(self, queue: deque[Waiting], size_bytes: int) -> None:
         self._is_busy = False
-        if queue:  # Unless it was flushed.
+        if queue:  # The queue is empty if `flush` was called during this turn.
             self.crossed_bytes += size_bytes
             queue[0].left_bytes -= size_bytes
             if queue[0].left_bytes == 0:

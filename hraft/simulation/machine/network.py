@@ -33,13 +33,17 @@ from hraft.peers.interface import (
 from hraft.raft.types import Envelope
 from hraft.simulation.machine.narrow_link import NarrowLink, Waiting, size_on_link
 
-#: The ids of the sender and the receiver.
+#: One direction between two nodes: the node ids of the sender and the receiver.
 Link = tuple[str, str]
 
 
 @dataclass(frozen=True, slots=True)
 class Faults:
-    """What may happen to each message. A wide range of delays reorders messages."""
+    """The network faults that can affect each message between nodes.
+
+    `loss_chance` and `duplicate_chance` are probabilities from 0 to 1. `delay_seconds` is the lowest and the highest delay of a
+    message. A wide range of delays reorders messages.
+    """
 
     loss_chance: float = 0.0
     duplicate_chance: float = 0.0
@@ -52,15 +56,15 @@ class Network:
     def __init__(self, clock: IReactorTime, random: Random, faults: Faults | None = None) -> None:
         self.clock = clock
         self.faults = faults or Faults()
-        #: Called with every message that is sent; the message is lost if it returns False.
+        #: A filter that is called with every message that is sent. If the filter returns False, the message is dropped.
         self.lets_pass: Callable[[Envelope | ChunkEnvelope], bool] = lambda envelope: True
-        #: Set at the end of a simulation: links can no longer be cut or clogged.
+        #: Set at the end of a simulation. While it is true, `cut_links`, `clog`, `delay` and `narrow` have no effect.
         self.is_reliable = False
         self._random = random
         self._cut: set[Link] = set()
-        #: What waits on each clogged link.
+        #: For each link that `clog` has blocked, the callbacks that deliver the messages held back on it.
         self._clogged: dict[Link, list[Callable[[], None]]] = {}
-        #: How much later than usual everything on a link arrives.
+        #: The extra delay of each link, which is added to the usual random delay.
         self._delays_seconds: dict[Link, float] = {}
         self._narrow: dict[Link, NarrowLink] = {}
         self._listening: dict[str, SimulatedTransport] = {}
@@ -72,7 +76,7 @@ class Network:
     # --- partitions ------------------------------------------------------------------------------
 
     def cut(self, sender: str, to: str) -> None:
-        """Lose everything from one node to another. The opposite direction does not change."""
+        """Drop all traffic from the node `sender` to the node `to`. The opposite direction is not affected."""
         self.cut_links([(sender, to)])
 
     def cut_links(self, links: Iterable[Link]) -> None:
@@ -107,12 +111,12 @@ class Network:
             self.clock.callLater(0.0, arrived)
 
     def delay(self, link: Link, seconds: float) -> None:
-        """Deliver everything on this link later by so many seconds, as a connection with a long queue does."""
+        """Delay all traffic on this link by an extra `seconds`, like a connection with a long send queue."""
         if not self.is_reliable:
             self._delays_seconds[link] = seconds
 
     def narrow(self, links: Iterable[Link], bytes_per_second: float) -> None:
-        """Give these links a bandwidth until `widen`. What is sent faster waits, and nothing is lost."""
+        """Limit the bandwidth of these links until `widen` is called. Excess data is queued, and nothing is lost."""
         if not self.is_reliable:
             for link in links:
                 self._narrow.setdefault(link, NarrowLink(self.clock, bytes_per_second)).bytes_per_second = bytes_per_second
@@ -124,7 +128,7 @@ class Network:
 
     @property
     def crossed_bytes(self) -> int:
-        """How much has crossed the links that have a bandwidth now."""
+        """The total number of bytes sent over the links whose bandwidth is currently limited."""
         return sum(link.crossed_bytes for link in self._narrow.values())
 
     def heal(self) -> None:
@@ -154,7 +158,7 @@ class Network:
         return tuple(self._listening.values())
 
     def carry(self, sender: SimulatedTransport, to: SimulatedTransport, envelope: Envelope | ChunkEnvelope) -> None:
-        """Lose, delay or duplicate one message."""
+        """Send one message across the network, which may lose, delay or duplicate it according to `faults`."""
         if not self.lets_pass(envelope) or self._random.random() < self.faults.loss_chance:
             return
         copies_count = 2 if self._random.random() < self.faults.duplicate_chance else 1
@@ -170,7 +174,7 @@ class Network:
         deliver: Callable[[], None],
         is_bulk: bool = False,
     ) -> None:
-        """Like `deliver_later`, but after the time that the message needs if the link has a bandwidth."""
+        """Schedule `deliver` through `deliver_later`. On a bandwidth-limited link, first wait until `message` has been sent."""
         narrow = self._narrow.get((sender.node_id, to.node_id))
         if narrow is None:
             self.deliver_later(sender, to, deliver)
@@ -220,7 +224,7 @@ class SimulatedTransport:
         self._peers: dict[str, str] = {}
         self._suggested: dict[str, str] = {}
         self._http_addresses: dict[str, str] = {}
-        #: A dict, because the order of a set would differ from run to run.
+        #: The pending requests. This dict serves as an ordered set, because the order of a real set would differ from run to run.
         self._requests: dict[_PendingRequest, None] = {}
 
     @property
@@ -256,7 +260,10 @@ class SimulatedTransport:
         return _PendingRequest(self._network, self, to, request).response
 
     def dial_back(self, address: str) -> Deferred[PeerIdentity]:
-        """Succeed or fail at once, or after the dial timeout if the link is cut."""
+        """Return a Deferred for the identity of the node that listens at `address`.
+
+        The Deferred succeeds or fails at once, unless the link is cut. In that case it fails after the dial timeout.
+        """
         other = self._network.at(address)
         if other is None:
             return fail(PeerUnreachable(f"no node listens at {address}"))
@@ -267,7 +274,10 @@ class SimulatedTransport:
         return succeed(other.identity)
 
     def disconnect(self, node_id: str) -> None:
-        """Do nothing: there are no connections, and `receive` checks the sender of each message."""
+        """Do nothing, because the simulation has no connections to close.
+
+        Instead, `receive` checks for each message whether its sender was removed from the cluster.
+        """
 
     def identity_of(self, node_id: str) -> PeerIdentity | None:
         other = self.connection_to(node_id)
@@ -283,14 +293,14 @@ class SimulatedTransport:
     # --- for the network and its users -----------------------------------------------------------
 
     def crash(self) -> None:
-        """Stop with the process: receive nothing more, and fail all pending requests."""
+        """Stop the transport because its process has ended: receive nothing more, and fail all pending requests."""
         self.is_listening = False
         self._network.stop_listening(self)
         for request in list(self._requests):
             request.lose("the connection was closed")
 
     def connection_to(self, node_id: str) -> SimulatedTransport | None:
-        """Return a peer that this node can dial, or that can dial this node."""
+        """Return the transport of the peer `node_id` if either node can connect to the other, otherwise None."""
         found = self._dial(node_id)
         if found is not None:
             return found
@@ -309,7 +319,7 @@ class SimulatedTransport:
         return None
 
     def receive(self, envelope: Envelope | ChunkEnvelope) -> None:
-        """Pass a message on to the node, or notify its sender that it was removed from the cluster."""
+        """Pass a message to the node. If the sender was removed from the cluster, drop the message and notify the sender."""
         assert self._receivers is not None
         index = self._receivers.removal_of(envelope.sender)
         if index is not None:
@@ -324,7 +334,7 @@ class SimulatedTransport:
             self._receivers.chunk(envelope)
 
     def receive_part(self, sender: str) -> None:
-        """Pass on that data has arrived, and that more is on its way."""
+        """Notify the node that some data from `sender` has arrived, and that more is on its way."""
         assert self._receivers is not None
         self._receivers.arriving(sender)
 
@@ -333,7 +343,7 @@ class SimulatedTransport:
         return self._receivers.request(sender, request)
 
     def receive_removal(self, index: int) -> None:
-        """Pass on that the entry at `index` has removed this node from the cluster."""
+        """Notify the node that the log entry at `index` has removed it from the cluster."""
         if self.is_listening and self._receivers is not None:
             self._receivers.removed(index)
 
@@ -372,7 +382,7 @@ class _PendingRequest:
         network.transmit(sender, other, request, lambda: self._arrived(other))
 
     def lose(self, reason: str) -> None:
-        """Fail with the error for a request that was sent and will not be answered."""
+        """Fail the request with OutcomeUnknown, because it was sent but no response will arrive."""
         self._fail(OutcomeUnknown(reason))
 
     def _arrived(self, other: SimulatedTransport) -> None:

@@ -1,6 +1,7 @@
 """A simulated node: a real NodeService with real storage, which can be started, crashed and paused any number of times.
 
-`Platform` is what all nodes of a world run on, and `Observer` receives what happens to them.
+`Platform` holds what all nodes of a simulation share, such as the clock and the network. An `Observer` is notified of the nodes'
+events.
 """
 
 from __future__ import annotations
@@ -38,74 +39,75 @@ from hraft.storage.storage import Recovered, Storage
 P = ParamSpec("P")
 
 CLUSTER_ID = "simulated"
-#: A crash interrupts a job after at most so many of its operations on the disk.
+#: When a node crashes, each disk job in progress first completes a random number of its disk operations, up to this limit.
 _OPERATIONS_BEFORE_CRASH_COUNT = 6
 
 
 class Observer:
-    """Receives what happens to the nodes of a world. Override the methods that you need, and add it to `World.observers`.
+    """A base class for objects that are notified of the events of the simulated nodes.
 
-    A method may raise Violation: then the run ends after the current event.
+    Override the methods that you need, and add the observer to `World.observers`. If a method raises Violation, the simulation
+    ends after the current event.
     """
 
     def started(self, node: SimulatedNode) -> None:
-        """A node has started."""
+        """Called after a node has started."""
 
     def resuming(self, node: SimulatedNode) -> None:
-        """A paused node is about to continue."""
+        """Called just before a paused node resumes."""
 
     def halted(self, node: SimulatedNode, reason: str) -> None:
-        """A node has stopped itself."""
+        """Called when a node has stopped itself because of a fatal error."""
 
     def crashed(self, node: SimulatedNode, instance: Instance, disk: SimulatedDisk) -> None:
-        """A process has died. `node.disk` has what is left of `disk`."""
+        """Called after a node has crashed. `disk` is its disk before the data loss, and `node.disk` is what survived."""
 
     def recovered(self, node: SimulatedNode, recovered: Recovered) -> None:
-        """A start has read the disk."""
+        """Called when a starting node has read its disk. `recovered` is what the node found there."""
 
     def saving(self, node: SimulatedNode, save: Save) -> None:
-        """A save begins."""
+        """Called before a node writes `save`, a batch of changes to its Raft log and state, to its disk."""
 
     def saved(self, node: SimulatedNode, save: Save) -> None:
-        """A save is durable, but its node does not know it yet."""
+        """Called when the write `save` is durable on the disk, before the node receives the result."""
 
     def snapshot_written(self, node: SimulatedNode, snapshot: Snapshot) -> None:
-        """A snapshot of the node's own state is durable."""
+        """Called when a node has durably written a snapshot of its own state machine, as opposed to a received snapshot."""
 
     def log_shortened(self, node: SimulatedNode, removed_files_count: int) -> None:
-        """Entries that a snapshot covers were removed from the disk."""
+        """Called after log compaction has removed entries that a snapshot covers from the node's disk."""
 
     def message_sent(self, node: SimulatedNode, envelope: Envelope | ChunkEnvelope) -> None:
-        """A node sends a message, which may get lost."""
+        """Called when a node sends a message. The network may still lose the message."""
 
     def message_received(self, node: SimulatedNode, envelope: Envelope | ChunkEnvelope) -> None:
-        """A message has arrived. The node has not handled it yet."""
+        """Called when a message has arrived at a node, before the node handles it."""
 
     def part_received(self, node: SimulatedNode) -> None:
-        """Data has arrived over a narrow link, and more waits there."""
+        """Called when a node has received data over a bandwidth-limited link, and more data is still queued on that link."""
 
     def applied(self, node: SimulatedNode, index: int, command: bytes, result: Any) -> None:
-        """A node has applied an entry to its state machine."""
+        """Called after a node has applied an entry to its state machine."""
 
     def after_event(self, node: SimulatedNode, event: DelayedCall) -> None:
-        """An event in which a running node has taken part is over."""
+        """Called after each simulated event, for each running node that took part in the event."""
 
     def elected(self, node: SimulatedNode) -> None:
-        """A node has become leader."""
+        """Called when a node has become the leader."""
 
     def committed(self, node: SimulatedNode, entries: Sequence[Entry]) -> None:
-        """A node is the first to regard these entries as committed."""
+        """Called when `entries` become committed. `node` is the first node whose commit index covers them."""
 
     def joined(self, node: SimulatedNode, address: str, role: str) -> None:
-        """A member has responded that a node has joined at this address."""
+        """Called when a join request for `node` at `address` has succeeded. `role` is the role that the response reports."""
 
     def not_joined(self, node: SimulatedNode, error: BaseException) -> None:
-        """A join request has failed."""
+        """Called when a join request for `node` has failed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Application:
-    """A state machine for each node, and the encoding of its results."""
+    """The application that the nodes run: a factory for its state machine, and the functions that serialize its results."""
 
     make_state_machine: Callable[[], StateMachine]
     encode_result: Callable[[Any], bytes] = encode_result
@@ -113,29 +115,33 @@ class Application:
 
 
 class Platform:
-    """What the nodes of a world run on: the clock, the network and random numbers."""
+    """The environment that all nodes of a simulation share: the clock, the network and the random number generators."""
 
     def __init__(self, shape: Shape, application: Application) -> None:
         self.shape = shape
         self.application = application
-        #: For nodes that start from now on.
+        #: The cluster id. A change affects only the nodes that start afterwards.
         self.cluster_id = CLUSTER_ID
+        #: The storage quota, or None for no quota. A change affects only the nodes that start afterwards.
         self.quota: Quota | None = None
         self.clock = VirtualClock()
         self.trace = Trace(self.clock)
         self.network = Network(self.clock, self.stream("network"), shape.messages)
         self.observers: list[Observer] = []
         self.violation: Violation | None = None
-        #: Draws the computing time of a background job, such as writing or loading a snapshot.
+        #: Returns a random computing time for a background job, such as writing or loading a snapshot.
         self.job_seconds: Callable[[Random], float] = lambda random: 0.0
         self.random = self.stream("world")
 
     def stream(self, name: str) -> Random:
-        """Return the random numbers for one purpose, which do not depend on how many are used for others."""
+        """Return a new random generator for the purpose `name`, derived from the simulation's seed.
+
+        Each purpose has its own generator, so that using more numbers for one purpose does not change the numbers of another.
+        """
         return Random(f"{self.shape.seed}/{name}")
 
     def announce(self, event: Callable[Concatenate[Observer, P], None], *details: P.args, **_: P.kwargs) -> None:
-        """Call a method of all observers: `announce(Observer.started, node)`."""
+        """Call the method `event` on every observer, for example `announce(Observer.started, node)`."""
         for observer in self.observers:
             try:
                 getattr(observer, event.__name__)(*details)
@@ -143,12 +149,15 @@ class Platform:
                 self.report(violation)
 
     def report(self, violation: Violation) -> None:
-        """End the run after the current event. For code below callers that would swallow an exception. The first one counts."""
+        """Record a violation, which ends the simulation after the current event. Only the first violation is kept.
+
+        Use this instead of raising the violation where a caller would swallow the exception.
+        """
         if self.violation is None:
             self.violation = violation
 
     def report_failure(self, failure: Failure) -> None:
-        """Report a failure that no other errback has handled. To be added as the last errback."""
+        """Report an unhandled failure as a violation. Add this method as the last errback of a Deferred."""
         error = failure.value
         if not isinstance(error, Violation):
             error = Violation("unhandled exception", failure.getTraceback())
@@ -165,9 +174,9 @@ class Instance:
     background: DiskThread
     transfers: DiskThread
     service: NodeService
-    #: Only for the key-value store.
+    #: Expires leases. None if the state machine is not the key-value store.
     leases: LeaseClock | None
-    #: Set by the start.
+    #: Set by `SimulatedNode.start` once the service has started.
     runtime: NodeRuntime = field(init=False)
     #: The state of the Raft core, read-only.
     state: RaftState = field(init=False)
@@ -189,10 +198,11 @@ class SimulatedNode:
         self.http_address = f"{node_id}:11000"
         self.instance: Instance | None = None
         self.disk = SimulatedDisk(node_id)
-        #: Whether its disk was replaced by an empty one. Such a node must never vote again.
+        #: Whether the node's disk was replaced with an empty one. Such a node has lost its earlier votes, so it must never vote
+        #: again.
         self.is_wiped = False
         self.clock_rate = clock_rate
-        #: The range of the disk's latency.
+        #: The lowest and the highest disk latency.
         self.disk_seconds = world.shape.disk_seconds
         self.is_stalled = False
         self.starts_count = 0
@@ -215,7 +225,7 @@ class SimulatedNode:
 
     @property
     def running(self) -> Instance:
-        """Raises ValueError if the node is down."""
+        """The running instance of this node. Raises ValueError if the node is down."""
         if self.instance is None:
             raise ValueError(f"{self.node_id} is down")
         return self.instance
@@ -230,12 +240,15 @@ class SimulatedNode:
 
     @property
     def role(self) -> Role | None:
-        """None if the node is down."""
+        """The node's Raft role, or None if the node is down."""
         return None if self.instance is None else self.state.role
 
     @property
     def is_disk_full(self) -> bool:
-        """Whether the last save failed because the disk is full. The node retries it and rejects proposals until then (D3)."""
+        """Whether the last log write failed because the disk is full.
+
+        The node retries the write, and rejects proposals until the write succeeds.
+        """
         return self.instance is not None and self.instance.runtime.log_writer.full_reason is not None
 
     @property
@@ -264,7 +277,11 @@ class SimulatedNode:
     # --- start and crash -------------------------------------------------------------------------
 
     def start(self, bootstrap: bool = False) -> bool:
-        """Start the node if it is down. Returns False if its disk prevents that now. Raises Violation if the disk is damaged."""
+        """Start the node if it is down, and return whether it is running.
+
+        The result is False if the start failed because of a disk error, a full disk or a power cut. Raises Violation if the data
+        on the disk is corrupt.
+        """
         if self.instance is not None:
             return True
         instance = self._new_instance(bootstrap)
@@ -288,7 +305,7 @@ class SimulatedNode:
         return True
 
     def start_later(self, seconds: float) -> None:
-        """Start the node after so many seconds, and retry at the same interval until that succeeds."""
+        """Start the node after `seconds`. If the start fails, retry at the same interval until it succeeds."""
         self.world.clock.schedule(seconds, None, self._start_or_retry, (seconds,))
 
     def _start_or_retry(self, seconds: float) -> None:
@@ -298,8 +315,8 @@ class SimulatedNode:
     def crash(self, loss_chance: float = 0.0) -> None:
         """Stop the node at once.
 
-        `loss_chance` is the probability that a write without fsync is lost: 0 if only the process is killed, more if the
-        machine loses power.
+        `loss_chance` is the probability that a write that was not fsynced is lost. Pass 0 to kill only the process, and a higher
+        value to simulate a power cut.
         """
         instance = self.instance
         if instance is None:
@@ -341,11 +358,15 @@ class SimulatedNode:
         self.disk.fault = None
         self.disk.capacity_bytes = None
         self.disk_seconds = self.world.shape.disk_seconds
-        self.stall_disk()  # Reschedules the current job, which may have been given a long duration.
+        # Stalling and unstalling reschedules each job in progress, which a slow disk may have given a long delay.
+        self.stall_disk()
         self.unstall_disk()
 
     def change_address(self, address: str | None = None) -> None:
-        """Give the node this address, or one that was never used, for its next start. Raises ValueError if it is up."""
+        """Set the Raft address for the node's next start. The default is an address that was never used.
+
+        Raises ValueError if the node is running.
+        """
         if self.instance is not None:
             raise ValueError(f"{self.node_id} is up, so its address cannot change")
         self._moves_count += 1
@@ -406,7 +427,7 @@ class SimulatedNode:
         return Instance(process, transport, writer, background, transfers, service, leases)
 
     def _halted(self, process: Process, reason: str) -> None:
-        """Stop after a fatal error, and start again later, as a supervisor does."""
+        """Kill the node after it has reported a fatal error, and restart it later, as a process supervisor would."""
         self.world.trace.record("%s halts: %s", self.node_id, reason)
         self.world.announce(Observer.halted, self, reason)
         process.kill()
@@ -414,7 +435,7 @@ class SimulatedNode:
         self.start_later(self.world.random.uniform(0.5, 5.0))
 
     def _interrupt_job(self, thread: DiskThread) -> None:
-        """Do a random part of the disk operations of the thread's current job."""
+        """Simulate a crash in the middle of the thread's current job: run the job, but only its first few disk operations."""
         job = thread.current_job
         if job is None or self.is_stalled or self.disk.fault is not None:
             return
@@ -427,7 +448,7 @@ class SimulatedNode:
             self.disk.fault = None
 
     def _stop(self, instance: Instance, loss_chance: float) -> None:
-        """Kill the process, and replace the disk by what a random crash leaves of it."""
+        """Kill the process, and replace the disk with a copy that has only the data that survives the crash, chosen at random."""
         instance.process.kill()
         instance.transport.crash()
         for thread in instance.threads:
@@ -445,7 +466,10 @@ class SimulatedNode:
         self.disk.capacity_bytes, self.disk.fault = capacity_bytes, fault
 
     def call_core(self, change: Callable[[RaftNode], object]) -> None:
-        """Call a method of the Raft core that changes the members or the leader. Raises ValueError, ChangeRefused, NotLeader."""
+        """Call `change` with the node's Raft core, to change the membership or transfer the leadership.
+
+        Raises ValueError if the node is down, and ChangeRefused or NotLeader if the core rejects the change.
+        """
         runtime = self.running.runtime
         try:
             change(runtime.node)
@@ -462,11 +486,11 @@ class SimulatedNode:
         return share > 0.0 and self._random.random() < share
 
 
-# --- what a node announces --------------------------------------------------------------------------
+# --- wrappers for observers -------------------------------------------------------------------------
 
 
 class ObservedStateMachine:
-    """The state machine of a node. It announces each command with its result."""
+    """Wraps a node's state machine, and notifies the observers of each applied command and its result."""
 
     def __init__(self, node: SimulatedNode, inner: StateMachine) -> None:
         self.inner = inner
@@ -497,7 +521,7 @@ class ObservedStateMachine:
 
 
 class ObservedStorage(Storage):
-    """The storage of a node. It announces what a start has found, and what is durable."""
+    """A node's storage, which notifies the observers of what it recovers at startup and of what it makes durable."""
 
     def __init__(self, node: SimulatedNode) -> None:
         shape = node.world.shape
@@ -526,7 +550,10 @@ class ObservedStorage(Storage):
 
 
 class ObservedTransport(SimulatedTransport):
-    """The transport of a process: what arrives while the process is paused or busy waits until it continues."""
+    """A node's transport, which notifies the observers of each message.
+
+    Anything that arrives while the node's process is paused or busy is held back until the process continues.
+    """
 
     def __init__(self, node: SimulatedNode, identity: PeerIdentity, process: Process) -> None:
         super().__init__(node.world.network, identity, node.address)
@@ -569,7 +596,7 @@ class ObservedTransport(SimulatedTransport):
         return self._in_process(super().dial_back(address))
 
     def _in_process(self, response: Deferred[Any]) -> Deferred[Any]:
-        """Return a Deferred that fires in an event of the process, so not while it is paused."""
+        """Return a Deferred that relays the result of `response` inside the node's process, and so never during a pause."""
         received: Deferred[Any] = Deferred(lambda _: response.cancel())
 
         def receive(result: Any) -> None:
@@ -585,7 +612,7 @@ class ObservedTransport(SimulatedTransport):
 
 
 def power_cut_after(operations_count: int) -> Fault:
-    """Return a fault that raises PowerCut after so many disk operations."""
+    """Return a disk fault hook that allows `operations_count` disk operations, and then raises PowerCut."""
     left = operations_count
 
     def fault(operation: str, path: str) -> None:
@@ -598,7 +625,7 @@ def power_cut_after(operations_count: int) -> Fault:
 
 
 def cut_before_sync(syncs_count: int) -> Fault:
-    """Return a fault that allows so many syncs of files or directories, and raises PowerCut before the next one."""
+    """Return a disk fault hook that allows `syncs_count` syncs of files or directories, and raises PowerCut at the next sync."""
     cut = power_cut_after(syncs_count)
 
     def fault(operation: str, path: str) -> None:

@@ -1,4 +1,4 @@
-"""Virtual time: the clock of a simulated world, and the processes and disk threads that run on it."""
+"""Virtual time: the clock of a simulation run, and the simulated processes and disk threads that it drives."""
 
 from __future__ import annotations
 
@@ -14,14 +14,15 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-#: A reactor makes a call a little later than it was asked to. At exactly that time, rounding would let a LoopingCall tick twice.
+#: Timers fire this much later than requested, as they do in a real reactor. If they fired exactly on time, floating-point
+#: rounding could make a LoopingCall fire twice for one interval.
 _TIMER_LATENCY_SECONDS = 1e-6
 
 
 @implementer(IDelayedCall)
 @dataclass(slots=True, eq=False)
 class DelayedCall:
-    """One scheduled call. `owner` is the process that makes it; None for calls of the world itself."""
+    """One scheduled call. `owner` is the simulated process that runs the call, or None if the simulator itself runs it."""
 
     clock: VirtualClock
     time: float
@@ -54,14 +55,15 @@ class DelayedCall:
 
 @implementer(IReactorTime)
 class VirtualClock:
-    """The time of a world and all its scheduled calls. Calls that are due at the same time run in the order of scheduling.
+    """The simulated time, and the queue of all scheduled calls.
 
-    A heap, because `twisted.internet.task.Clock` sorts all calls whenever one is added.
+    Calls that are due at the same time run in the order in which they were scheduled. The queue is a heap.
+    `twisted.internet.task.Clock` is not used, because it sorts all calls whenever one is added.
     """
 
     def __init__(self) -> None:
         self.now = 0.0
-        #: The processes that have taken part in the current event. The world checks their nodes after it.
+        #: The processes that have run code during the current event. `World` checks their nodes when the event is over.
         self.active: list[Process] = []
         self._number = 0
         self._heap: list[tuple[float, int, DelayedCall]] = []
@@ -83,19 +85,22 @@ class VirtualClock:
         arguments: tuple[Any, ...] = (),
         keywords: dict[str, Any] = {},  # noqa: B006 - never changed
     ) -> DelayedCall:
-        """Schedule a call by `owner`."""
+        """Schedule a call in the simulated process `owner`, or outside of any process if `owner` is None."""
         call = DelayedCall(self, self.now + delay_seconds, owner, function, arguments, keywords)
         self._number += 1
         heappush(self._heap, (call.time, self._number, call))
         return call
 
     def reschedule(self, call: DelayedCall) -> None:
-        """Put a call that has not been made back into the queue: at its time, or now if that has passed."""
+        """Put a pending call back into the queue. It runs at its scheduled time, or immediately if that time has passed."""
         self._number += 1
         heappush(self._heap, (max(call.time, self.now), self._number, call))
 
     def next_call(self, until: float) -> DelayedCall | None:
-        """Advance to the next call and return it. Without a call up to `until`, advance to that time and return None."""
+        """Advance the clock to the next call that can run, and return that call without running it.
+
+        If no call is due by the time `until`, advance the clock to `until` and return None.
+        """
         heap = self._heap
         while heap and heap[0][0] <= until:
             time, _, call = heappop(heap)
@@ -121,14 +126,18 @@ class VirtualClock:
 
 @implementer(IReactorTime)
 class Process:
-    """One process of a node, from its start to its crash, with its own clock, which advances by `rate` seconds per second."""
+    """A node's simulated process, from its start to its crash.
+
+    The process has its own clock, which advances by `rate` seconds per simulated second. This simulates clock drift.
+    """
 
     def __init__(self, clock: VirtualClock, node_id: str, rate: float = 1.0) -> None:
         self.node_id = node_id
         self.rate = rate
         self.is_dead = False
         self.is_paused = False
-        #: The end of the current reactor turn. Calls that become due before it are made afterwards, in order.
+        #: The time at which the process finishes its current event loop iteration. Calls that become due earlier are delayed
+        #: until then, and keep their order.
         self.busy_until = 0.0
         #: Calls that became due while the process was paused.
         self.backlog: list[DelayedCall] = []
@@ -146,30 +155,33 @@ class Process:
 
     @property
     def is_unresponsive(self) -> bool:
-        """Whether it is paused or busy, and reads what arrives now later."""
+        """Whether the process is paused or busy. Messages that arrive in this state are handled later."""
         return self.is_paused or self.busy_until > self._clock.now
 
     def work(self, seconds: float) -> None:
-        """Make the current event take so long."""
+        """Keep the process busy for `seconds`, as if the current event took that long."""
         self.busy_until = self._clock.now + seconds
 
     def take_part(self) -> None:
-        """Let the world check the node of this process after the current event, which belongs to another process or to none."""
+        """Mark this process as active in the current event, so that `World` checks its node when the event is over.
+
+        Call this when the node's code runs in an event that belongs to another process, or to no process.
+        """
         self._clock.active.append(self)
 
     def pause(self) -> None:
-        """Stop, like after SIGSTOP, while time goes on."""
+        """Suspend the process, as SIGSTOP does. Simulated time keeps advancing."""
         self.is_paused = True
 
     def resume(self) -> None:
-        """Continue, beginning with all calls that became due in the meantime, in order."""
+        """Resume the process. It first runs the calls that became due during the pause, in their original order."""
         self.is_paused = False
         backlog, self.backlog = self.backlog, []
         for call in backlog:
             self._clock.reschedule(call)
 
     def kill(self) -> None:
-        """Make no more calls."""
+        """Kill the process. None of its scheduled calls will run."""
         self.is_dead = True
         self.backlog.clear()
 
@@ -183,10 +195,10 @@ class Job(NamedTuple):
 
 
 class DiskThread:
-    """A worker thread of a process that uses the disk: it runs jobs one after the other.
+    """A simulated worker thread for disk I/O, which runs its jobs one at a time.
 
-    A job takes effect at one moment, and its process learns the result a little later. A crash can happen between the two, or
-    in the middle of the job.
+    A job changes the disk at one instant, and the process receives the result slightly later. A crash can happen between these
+    two instants, or in the middle of the job.
     """
 
     def __init__(
@@ -199,16 +211,16 @@ class DiskThread:
     ) -> None:
         self._clock = clock
         self._process = process
-        #: Draws the latency of the disk, once for each job and once for the return of its result.
+        #: Returns a random disk latency. It is called twice for each job: to delay the job, and to delay its result.
         self._latency = latency
-        #: Draws whether `call_briefly` has a result at once.
+        #: Decides at random whether `call_briefly` completes synchronously.
         self._is_immediate = is_immediate
-        #: Draws the computing time of a job, in addition to the latency.
+        #: Returns a random computing time for a job, which is added to the disk latency.
         self._job_seconds = job_seconds
         self._jobs: deque[Job] = deque()
         self._next: DelayedCall | None = None
         self._is_stalled = False
-        #: Jobs that are done, but whose process does not have the result yet.
+        #: Jobs that have finished, but whose result has not been delivered to the process yet.
         self.unreported: list[Job] = []
 
     def __call__(self, function: Callable[..., Any], /, *arguments: Any) -> Deferred[Any]:
@@ -220,7 +232,10 @@ class DiskThread:
         return result
 
     def call_briefly(self, function: Callable[..., Any], /, *arguments: Any) -> Deferred[Any]:
-        """The same, but the process waits a moment for the result, so that the Deferred may have fired already."""
+        """Call a function in this thread, and simulate a process that blocks briefly for the result.
+
+        Unlike with `__call__`, the returned Deferred may have fired already.
+        """
         if self._process.is_dead or self._jobs or self._is_stalled or not self._is_immediate():
             return self(function, *arguments)
         try:
@@ -230,11 +245,11 @@ class DiskThread:
 
     @property
     def current_job(self) -> Job | None:
-        """The job that the disk is working on. Part of it may be done."""
+        """The job in progress, or None if the thread is idle. A crash may leave this job partly done."""
         return self._jobs[0] if self._jobs else None
 
     def stall(self) -> None:
-        """Do nothing until `resume`."""
+        """Simulate a hanging disk: run no jobs until `resume` is called."""
         self._is_stalled = True
         if self._next is not None:
             self._next.cancel()

@@ -1,7 +1,7 @@
-"""The shape of a world, drawn from its seed: nodes, clients, timing, disks, and which kinds of faults it has.
+"""The parameters of a simulation run, chosen at random from its seed: nodes, clients, timing, disks and kinds of faults.
 
-Every world has some kinds of faults and not others (swarm testing), because a fault that always comes with all others hides
-behind them. Every field can be overridden, to reduce a failing world to a smaller one.
+Each run enables only some kinds of faults. This is swarm testing: if all kinds were always enabled, the other faults would mask
+the effects of any single kind. Every parameter can be overridden, which is how a failing run is shrunk to a smaller one.
 """
 
 from __future__ import annotations
@@ -47,22 +47,23 @@ FAULT_KINDS = (
     "overlapping_snapshots",
     "new_addresses",
 )
-#: Conditions that last for the whole run: of the messages, clocks, processes or writes.
+#: Adverse conditions that last for the whole run. They affect the messages, the clocks, the processes or the writes.
 STEADY_KINDS = ("loss", "duplicates", "delay", "drift", "late_ticks", "long_jobs", "large_entries")
 ALL_KINDS = (*STEADY_KINDS, *FAULT_KINDS)
 
 MINUTE_SECONDS = 60.0
-#: The default duration of a world, in simulated time.
+#: The default duration of a simulation run, in simulated seconds.
 WORLD_SECONDS = 5 * MINUTE_SECONDS
 NODES_COUNT_LIMIT = 7
-#: For worlds with large entries: lower limits have the same effect as entries of megabytes, and are faster.
+#: Reduced Raft size limits, for runs with the fault "large_entries". Lowering the limits has the same effect as writing entries
+#: of several megabytes, and is faster to simulate.
 SMALL_MESSAGES = {"append_bytes": 4_000, "inflight_bytes": 16_000, "uncommitted_bytes": 200_000}
 LARGE_VALUE_CHARACTERS = 50_000
 
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """The parameters of one world. `faults` has the mean interval of each kind of fault in seconds."""
+    """The parameters of one simulation run. `faults` maps each enabled kind of fault to its mean interval in seconds."""
 
     seed: int
     seconds: float
@@ -75,35 +76,38 @@ class Shape:
     timing: Timing
     snapshot_policy: SnapshotPolicy
     clock_rates: tuple[float, ...]
+    #: The mean time that a simulated client waits between two requests.
     think_seconds: float
-    #: The range of the clients' timeouts.
+    #: The lowest and the highest request timeout that the simulated clients use.
     client_timeout_seconds: tuple[float, float]
-    #: The share of clients that use a session, and retry their writes.
+    #: The fraction of clients that use a session and retry their writes.
     exactly_once_share: float
     store_limits: StoreLimits
-    #: The feature level of the release that the nodes run until their first restart.
+    #: The feature level that each node supports until its first restart, which simulates an upgrade to the current release.
     release_level: int
-    #: Settings of the Raft core, such as the size of messages. Small ones split entries that usually arrive together.
+    #: Overrides for the settings of the Raft core, such as the maximum message size. Small limits split entries that would
+    #: usually arrive in one message.
     core_settings: Mapping[str, int]
-    #: The probability that a power cut loses a write without fsync.
+    #: The probability that a power cut loses a write that was not fsynced.
     loss_chance: float
+    #: The lowest and the highest disk latency.
     disk_seconds: tuple[float, float]
-    #: The share of saves that finish within the event that starts them.
+    #: The fraction of log writes that complete synchronously, within the simulated event that starts them.
     immediate_saves_share: float
     segment_bytes: int
     padding_bytes: int
-    #: The interval at which members compare their states; None for never.
+    #: The interval at which members compare their state machines to detect corruption. None disables the comparison.
     check_interval_seconds: float | None
-    #: The probability that an event takes up to a tick, so that the next tick is late.
+    #: The probability that an event keeps its process busy for up to one tick, which can delay the next tick.
     busy_share: float
     #: The maximum duration of a background job, such as writing or loading a snapshot.
     job_seconds: float
-    #: The share of writes that are many times larger than a message.
+    #: The fraction of writes that are many times larger than the size limit of a Raft message.
     large_share: float
 
     @property
     def can_read_by_lease(self) -> bool:
-        """Whether lease reads must be linearizable: they rely on clocks that run equally fast."""
+        """Whether lease reads must be linearizable in this run. They need not be if the clocks run at different speeds."""
         return "drift" not in self.kinds
 
     @property
@@ -114,9 +118,10 @@ class Shape:
 
 @dataclass(frozen=True, slots=True)
 class Selection:
-    """A seed, and overrides of what it determines. None leaves a value to the seed.
+    """Identifies a simulation run: a seed, and optional overrides of the parameters that the seed determines.
 
-    `kinds` are the only kinds of faults that the world may have.
+    A field that is None keeps the value chosen from the seed. `kinds` restricts the run to these kinds of faults; the seed still
+    decides which of them are enabled.
     """
 
     seed: int
@@ -126,12 +131,12 @@ class Selection:
     kinds: tuple[str, ...] | None = None
 
     def shape(self) -> Shape:
-        """Return the shape of the selected world."""
+        """Return all parameters of the selected simulation run."""
         given = {"nodes_count": self.nodes_count, "clients_count": self.clients_count, "kinds": self.kinds}
         return draw_shape(self.seed, self.seconds, **{name: value for name, value in given.items() if value is not None})
 
     def command(self) -> str:
-        """Return the command line that runs this world."""
+        """Return the command line that reproduces this simulation run."""
         options = {
             "seconds": None if self.seconds == WORLD_SECONDS else f"{self.seconds:g}",
             "nodes": self.nodes_count,
@@ -143,14 +148,15 @@ class Selection:
 
 
 def draw_shape(seed: int, seconds: float = WORLD_SECONDS, **given: Any) -> Shape:
-    """Draw the shape of a world from its seed. Fields that are `given` do not change the others.
+    """Choose the parameters of a simulation run at random from `seed`.
 
-    `kinds` are the only kinds of faults that the world may have.
+    Each keyword argument in `given` overrides one field of `Shape`, without changing the random choice of the other fields. The
+    exception is `kinds`, which restricts the run to these kinds of faults; the seed still decides which of them are enabled.
     """
     kinds = given.pop("kinds", ALL_KINDS)
     random = Random(f"{seed}/shape")
     share = random.choice((0.15, 0.3, 0.5))
-    # A random stream for each kind, so that a new kind does not change the faults of existing seeds.
+    # Each kind of fault has its own random generator, so that adding a kind does not change the faults of existing seeds.
     streams = {kind: Random(f"{seed}/{kind}") for kind in ALL_KINDS}
     drawn = {kind: _log_uniform(stream, 4.0, 60.0) for kind, stream in streams.items() if stream.random() < share}
     has = {kind: every for kind, every in drawn.items() if kind in kinds}
@@ -163,7 +169,8 @@ def draw_shape(seed: int, seconds: float = WORLD_SECONDS, **given: Any) -> Shape
     tick_seconds = random.choice((0.05, 0.1))
     heartbeat_interval_ticks, election_timeout_ticks = 2, random.choice((10, 12, 20))
     disk_seconds = random.choice((0.002, 0.01, 0.03, 0.1))
-    if "late_ticks" in has and random.random() < 0.5:  # A late tick matters more if there are few of them.
+    # Use an election timeout of only a few ticks, because one late tick then has a larger effect.
+    if "late_ticks" in has and random.random() < 0.5:
         heartbeat_interval_ticks, election_timeout_ticks, tick_seconds = 1, random.choice((3, 4, 6)), 0.1
         disk_seconds = min(disk_seconds, 0.01)
     entries_count = random.choice((5, 10, 20, 50, 100))
@@ -184,7 +191,8 @@ def draw_shape(seed: int, seconds: float = WORLD_SECONDS, **given: Any) -> Shape
         snapshot_policy=SnapshotPolicy(
             entries_count=entries_count,
             kept_entries_count=random.choice((0, 2, 10, 50)),
-            # Large entries make large snapshots, which must still arrive in time when all faults are over.
+            # Large entries make large snapshots. Use larger chunks for them, so that a snapshot transfer still finishes in time
+            # after the faults have ended.
             chunk_bytes=random.choice((2_000, 8_000, 32_000)) * (10 if "large_entries" in has else 1),
         ),
         clock_rates=tuple(rates) if "drift" in has else (1.0,) * NODES_COUNT_LIMIT,
@@ -217,5 +225,5 @@ def draw_shape(seed: int, seconds: float = WORLD_SECONDS, **given: Any) -> Shape
 
 
 def _log_uniform(random: Random, low: float, high: float) -> float:
-    """Draw a number between the two with a uniform logarithm."""
+    """Return a random number between `low` and `high`, with a log-uniform distribution."""
     return float(low * (high / low) ** random.random())

@@ -1,4 +1,8 @@
-"""The trace of a simulated world: a hash over all events, which shows whether two runs are equal, and the last events as text."""
+"""The event trace of a simulation run.
+
+The trace keeps a hash of all events, which shows whether two runs are identical. It also keeps the last events, which are printed
+after a failure.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,11 @@ SHOWN_EVENTS_COUNT = 60
 
 
 class Violation(Exception):
-    """hraft broke a rule. `rule` names the rule, with the same text in every world; `detail` describes how it was broken."""
+    """hraft violated a rule that the simulation checks.
+
+    `rule` names the rule. Its text is the same in every run, so that failures can be compared. `detail` describes this particular
+    violation.
+    """
 
     def __init__(self, rule: str, detail: str) -> None:
         super().__init__(f"{rule}: {detail}")
@@ -23,7 +31,7 @@ class Violation(Exception):
 
 
 class Trace:
-    """Records the events of one world. Text is only formatted for the events that are shown."""
+    """Records the events of one simulation run. The readable listing is built only for the events that are shown."""
 
     def __init__(self, clock: VirtualClock) -> None:
         self._clock = clock
@@ -31,19 +39,22 @@ class Trace:
         self._last: deque[tuple[float, str, tuple[Any, ...]]] = deque(maxlen=SHOWN_EVENTS_COUNT)
 
     def record(self, message: str, *details: Any) -> None:
-        """Record an event. `message` has a %s for each detail; the text must be the same in every run of the seed."""
+        """Record an event. `message` is a format string with one %s for each of the `details`.
+
+        The formatted text is hashed, so it must be the same in every run with the same seed.
+        """
         now = self._clock.now
         self._hash.update((repr(now) + message % details).encode())
         self._last.append((now, message, details))
 
     def message_delivered(self, envelope: Envelope | ChunkEnvelope) -> None:
-        """Record a message between nodes. There are many, so only a few of its fields are hashed."""
+        """Record the delivery of a message between nodes. Messages are frequent, so only a few fields are hashed, for speed."""
         now, message = self._clock.now, envelope.message
         self._hash.update(f"{now}{envelope.sender}{envelope.to}{type(message).__name__}{message.term}".encode())
         self._last.append((now, "%s", (envelope,)))
 
     def digest(self) -> str:
-        """Return the hash of all events so far: equal for two runs of one seed, in any process."""
+        """Return the hash of all events so far. Two runs with the same seed have the same hash, even in different processes."""
         return self._hash.hexdigest()
 
     def last_events(self) -> str:

@@ -1,7 +1,7 @@
-"""A simulated world: the nodes of one cluster and their network, in one thread and determined by one seed.
+"""One simulation run: the nodes of a cluster and their network, running in one thread and determined by one seed.
 
-`World` runs one event after the other, and tells its observers what happens. The first broken rule ends the run with a
-`Violation`.
+`World` runs the scheduled events one at a time, and notifies its observers of what happens. The first violated rule ends the run
+with a `Violation`.
 """
 
 from __future__ import annotations
@@ -25,23 +25,27 @@ from hraft.simulation.machine.shape import Shape
 from hraft.simulation.machine.trace import Violation
 
 FORM_SECONDS = 60.0
-#: Small leaves, so that the few keys of a world fill several. The models of the checks use the default sizes.
+#: The number of keys per leaf in the store's key table. It is small, so that the few keys of a simulation fill several leaves.
+#: The reference stores that the checks compare with use the default sizes.
 _LEAF_KEYS_COUNT = 4
 _JOIN_RETRY_SECONDS = 0.5
 
 
 @implementer(ILogObserver)
 class World(Platform):
-    """The nodes of one cluster and their surroundings. The default application is the key-value store."""
+    """One simulation run: the nodes of a cluster, and the loop that runs their events.
+
+    Unless another `application` is given, the nodes run the key-value store.
+    """
 
     def __init__(self, shape: Shape, application: Application | None = None) -> None:
         super().__init__(shape, application or Application(partial(KeyValueStore, shape.store_limits, _LEAF_KEYS_COUNT)))
         self.nodes: dict[str, SimulatedNode] = {}
         self.conditions = Conditions(self.clock, lambda: False)
-        #: The committed configuration.
+        #: The last committed cluster configuration (its voters and learners).
         self.configuration = Configuration()
         self.commit_index = 0
-        #: The probability that an event takes up to a tick; see `Shape.busy_share`.
+        #: The probability that an event keeps its process busy for up to one tick; see `Shape.busy_share`.
         self.busy_share = 0.0
         self.events_count = 0
         self._busy_random = self.stream("busy")
@@ -49,7 +53,7 @@ class World(Platform):
     # --- nodes -----------------------------------------------------------------------------------
 
     def add_node(self) -> SimulatedNode:
-        """Add a node that is down."""
+        """Create a node without starting it, and return it."""
         number = len(self.nodes)
         rates = self.shape.clock_rates
         node = SimulatedNode(self, f"node{number}", rates[number % len(rates)])
@@ -97,12 +101,12 @@ class World(Platform):
         return [node for node in self.nodes.values() if node.is_up]
 
     def leader(self) -> SimulatedNode | None:
-        """Return the leader of the latest term, among the nodes that run and are not paused."""
+        """Return the leader with the highest term among the nodes that are running and not paused, or None if there is none."""
         leaders = [node for node in self.up() if not node.is_paused and node.role is Role.LEADER]
         return max(leaders, key=lambda node: node.state.term, default=None)
 
     def members(self) -> list[SimulatedNode]:
-        """Return the nodes of the committed configuration whose disk was never wiped."""
+        """Return the members of the committed configuration, except for nodes whose disk was wiped."""
         return [self.nodes[node_id] for node_id in self.configuration.members if not self.nodes[node_id].is_wiped]
 
     def describe(self) -> str:
@@ -112,7 +116,7 @@ class World(Platform):
     # --- events ----------------------------------------------------------------------------------
 
     def run(self, seconds: float) -> None:
-        """Run all events of the next seconds. Raises Violation."""
+        """Run all events that are due in the next `seconds` of simulated time. Raises Violation."""
         self._run(lambda: False, seconds)
 
     def run_while(self, condition: Callable[[], bool], seconds: float) -> None:
@@ -144,7 +148,10 @@ class World(Platform):
             globalLogPublisher.removeObserver(self)
 
     def _step(self, until: float) -> bool:
-        """Run the next event, and announce what has changed. Returns False if there is no event until then."""
+        """Run the next event, and notify the observers of what it changed.
+
+        Return False if no event is due by the time `until`, otherwise True.
+        """
         call = self.clock.next_call(until)
         if call is None:
             return False
@@ -168,10 +175,10 @@ class World(Platform):
         return True
 
     def _examine(self, node: SimulatedNode, instance: Instance, event: DelayedCall) -> None:
-        """Announce what has changed in a node."""
+        """Notify the observers that `node` took part in `event`, and of any election or commit that resulted."""
         self.announce(Observer.after_event, node, event)
         if self.violation is not None:
-            return  # The rest may rely on what is broken.
+            return  # The checks that follow may assume the rule that was just violated.
         state, was_leader = node.state, instance.was_leader
         instance.was_leader = state.role is Role.LEADER
         if instance.was_leader and not was_leader:
@@ -188,7 +195,10 @@ class World(Platform):
             self.announce(Observer.committed, node, entries)
 
     def __call__(self, event: LogEvent) -> None:
-        """Observe Twisted's log: a logged failure is a bug, or the unhandled error of a Deferred (X4)."""
+        """Receive an event from Twisted's log, and fail the simulation if the event carries a Failure.
+
+        A logged Failure is either a bug or an unhandled error in a Deferred.
+        """
         failure = event.get("log_failure")
         if failure is not None:
             self.report(Violation("unhandled error in a Deferred", failure.getTraceback()))
@@ -197,7 +207,8 @@ class World(Platform):
 class Joiner:
     """Sends join requests for a node to random members, as `hraft.server.join_client` does over HTTP.
 
-    It ends when the node is a member, or is rejected permanently: then `rejection` has the error.
+    The requests stop when the node has become a member or has been rejected permanently. After a permanent rejection, `rejection`
+    holds the error.
     """
 
     def __init__(self, world: World, node: SimulatedNode) -> None:
@@ -208,7 +219,7 @@ class Joiner:
         self.rejection: ChangeRefused | None = None
 
     def start(self) -> None:
-        """Send a request now, and again until one is answered."""
+        """Send a join request now, and retry periodically until the node has joined or is rejected permanently."""
         if self.is_over:
             return
         self._world.clock.schedule(self._random.uniform(0.5, 1.5) * _JOIN_RETRY_SECONDS, None, self.start)
@@ -234,7 +245,8 @@ class Joiner:
         error = failure.value
         assert error is not None
         if was_empty and not (self._node.is_up and self._node.service.has_empty_log):
-            return  # It has become a member or crashed in the meantime, so this answer is outdated.
+            # The request reported an empty log, but the node has since become a member or crashed. So this response is outdated.
+            return
         self._world.announce(Observer.not_joined, self._node, error)
         if isinstance(error, ChangeRefused) and not error.temporary:
             self.is_over = True

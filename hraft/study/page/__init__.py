@@ -1,6 +1,7 @@
-"""A recorded play as one HTML page, which needs no network.
+"""Renders a recorded run of `hraft study` as one self-contained HTML page, which works offline.
 
-The play is JSON inside the page. page.js draws it, and only ever inserts its words as text.
+The recording is embedded in the page as JSON, and page.js draws it. page.js inserts the recording's strings only as plain text,
+never as HTML.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from hraft.study.recording import Recording
 def page_of(recording: Recording, links: Sequence[tuple[str, str]] = ()) -> str:
     """Return the page that shows a recording. Each link is a pair of a label and a URL, and appears at the top of the page."""
     template, style, script = ((files(__name__) / f"page.{kind}").read_text("utf-8") for kind in ("html", "css", "js"))
-    # Without a "<", no word of a student can end the element or begin a comment.
+    # Escape every "<", so that text written by a student cannot close the surrounding <script> element or start an HTML comment.
     play = msgspec.json.encode(recording).decode().replace("<", "\\u003c")
     script_hash = b64encode(sha256(script.encode()).digest()).decode()
     anchors = "".join(f'<a href="{escape(url)}">{escape(label)}</a>' for label, url in links)
