@@ -70,7 +70,7 @@ def errors_in(events: list[LogEvent]) -> list[str]:
 
 
 def test_removed_user_who_is_also_in_the_cluster_is_a_warning(tmp_path: Path, logged: list[LogEvent]) -> None:
-    """As after `hraft users import`: that one can log in from now on."""
+    """After `hraft users import`, a user who is removed from the file can still log in as the cluster's user."""
     edited = Edited(tmp_path / "users", ADA, BOB)
     edited.kept.logins.replace_cluster_users({"ada": ADA})
     edited.write(b"# no users\n")
@@ -79,7 +79,7 @@ def test_removed_user_who_is_also_in_the_cluster_is_a_warning(tmp_path: Path, lo
 
 
 def test_changed_file_is_loaded(tmp_path: Path) -> None:
-    """By itself within seconds: who is removed is out, who is added is in."""
+    """The node reloads the file by itself within seconds. Removed users lose access, and added users gain it."""
     edited = Edited(tmp_path / "users", ADA)
     assert (True, False) == (edited.knows(b"token-1"), edited.knows(b"token-2"))
     edited.write(line_of(BOB) + b"\n")
@@ -119,7 +119,7 @@ def test_a_file_that_could_not_be_opened_is_read_later(tmp_path: Path, logged: l
 
 
 def test_missing_file_keeps_the_users(tmp_path: Path, logged: list[LogEvent]) -> None:
-    """Or removing a file would open, or close, a node."""
+    """Otherwise removing the file would either turn authentication off or lock all users out."""
     edited = Edited(tmp_path / "users", ADA)
     edited.path.unlink()
     for _ in range(3):
@@ -185,7 +185,7 @@ def test_a_file_is_read_when_it_is_complete(tmp_path: Path) -> None:
 
 @needs_posix
 def test_file_that_others_can_write_is_not_loaded(tmp_path: Path, logged: list[LogEvent]) -> None:
-    """So others must not be able to; that they can read it is reported."""
+    """The file is loaded if other users can only read it, but the node reports that."""
     edited = Edited(tmp_path / "users", ADA)
     edited.write(line_of(BOB), 0o666)
     edited.wait()
@@ -210,7 +210,7 @@ def test_the_file_must_belong_to_root_or_the_user_of_the_node(tmp_path: Path, lo
 
 @needs_posix
 def test_a_bad_file_at_the_start(tmp_path: Path) -> None:
-    """Such a node would reject all users, or accept all."""
+    """The start fails, because the node would otherwise reject all users or accept all."""
     for data, mode, reason in ((b"{}", 0o600, "line 1"), (line_of(ADA), 0o622, "other users of this machine can write to it")):
         path = tmp_path / "users"
         path.write_bytes(data)

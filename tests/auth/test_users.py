@@ -72,7 +72,7 @@ def test_a_mistake_of_any_length_is_a_line() -> None:
 
 
 def test_hashes_are_salted_and_match_only_their_password() -> None:
-    """The right password and no other; the same twice is not the same hash; a token has enough chance in it."""
+    """Hashing a password twice gives different hashes. New tokens are long and random."""
     kept = hash_password(b"secret", log_n=10)
     assert (True, False) == (is_password(b"secret", kept), is_password(b"Secret", kept))
     assert kept != hash_password(b"secret", log_n=10)
@@ -100,7 +100,7 @@ def test_o11_written_for_its_owner_alone(tmp_path: Path) -> None:
 
 
 def test_a_later_format(tmp_path: Path) -> None:
-    """Its lines may mean something else."""
+    """The file is rejected, because its lines may have another meaning in that format."""
     (tmp_path / "users").write_bytes(b"\n# hraft users, format 2\r\n" + line_of(ADA))
     with pytest.raises(BadUserFile, match=r"has format 2, .* upgrade it"):
         read_users(str(tmp_path / "users"))
@@ -116,7 +116,7 @@ def test_without_users_a_comment_remains(tmp_path: Path) -> None:
 
 @needs_linux
 def test_names_are_synced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A removed user could return after a power failure."""
+    """The directory is synced, too. Otherwise a removed user could return after a power failure."""
     synced = []
     monkeypatch.setattr(os, "fsync", lambda descriptor: synced.append(os.readlink(f"/proc/self/fd/{descriptor}")))
     edit_users(str(tmp_path / "users"), lambda users: users.update(ada=ADA))
@@ -124,7 +124,7 @@ def test_names_are_synced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> No
 
 
 def test_a_mistake_changes_nothing(tmp_path: Path) -> None:
-    """Neither what is there, nor by leaving a part of something else."""
+    """A failed edit leaves the file unchanged, and leaves no temporary file behind."""
     path = tmp_path / "users"
     path.write_bytes(b"{\n")
     with pytest.raises(BadUserFile, match="line 1"):
@@ -134,7 +134,7 @@ def test_a_mistake_changes_nothing(tmp_path: Path) -> None:
 
 @needs_posix
 def test_a_link_stays_one(tmp_path: Path) -> None:
-    """A node that reads the file under its own path would never hear of a change that was made under the link's."""
+    """An edit through a symlink changes its target. Otherwise a node that reads the target would miss the change."""
     path, link = tmp_path / "users", tmp_path / "link"
     path.write_bytes(b"")
     link.symlink_to(path)
@@ -158,7 +158,7 @@ def test_planted_files_are_not_reused(tmp_path: Path) -> None:
 
 
 def test_one_at_a_time(tmp_path: Path) -> None:
-    """Two who edit at once would lose what one of them did."""
+    """A concurrent edit is refused, because one of the two changes would be lost."""
     path = str(tmp_path / "users")
 
     def change(users: dict[str, User]) -> None:

@@ -45,7 +45,7 @@ class InterruptTests(TestCase):
 
     @needs_posix
     def test_an_interrupt_during_imports_is_silent(self) -> None:
-        """Half a second in which Python would print the imports that it was in the middle of."""
+        """The imports take half a second, during which Python would print a traceback for Ctrl-C."""
         restored = "import signal; signal.signal(signal.SIGINT, signal.default_int_handler)\n"
         done = subprocess.run([sys.executable, "-c", restored + INTERRUPTED], capture_output=True, timeout=120)
         self.assertEqual((-signal.SIGINT, b"", b""), (done.returncode, done.stdout, done.stderr))
@@ -58,7 +58,7 @@ class InterruptTests(TestCase):
         self.assertEqual((0, b""), (done.returncode, done.stderr))
 
     def test_an_interrupt_without_a_reactor(self) -> None:
-        """1 would be a "no", as of a log that is damaged."""
+        """The exit code is 130, because 1 would mean that the log is damaged."""
         with patch("hraft.cli.backup.log.held", side_effect=KeyboardInterrupt):
             result = CliRunner().invoke(main, ["log", "verify", "nowhere"])
         self.assertEqual((130, ""), (result.exit_code, result.output))

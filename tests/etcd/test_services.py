@@ -416,7 +416,7 @@ class StatusTests(ServicesTestCase):
         self.assertEqual((5, "unknown service"), self.failed(check, m.HealthCheckRequest("x")))
 
     def test_errors(self):
-        """Only a missing leader is called so, and a condition that passes has the code that clients retry."""
+        """Only an unknown leader is reported as "no leader". Temporary errors have code 14, which clients retry."""
         for error, code, text in (
             (errors.NotLeader(None), 14, "no leader"),
             (errors.NotLeader("b"), 14, "this node is not the leader; ask b"),

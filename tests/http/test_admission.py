@@ -1,4 +1,4 @@
-"""Who comes first when a node is full or busy."""
+"""Which clients have priority when a node is busy or at its connection limit."""
 
 import pytest
 from h2.errors import ErrorCodes

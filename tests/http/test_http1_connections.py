@@ -33,7 +33,7 @@ from tests.support.web_doubles import Client, FakeApplied, Served, get, post
 
 
 class _Socket(StringTransport, tcp.Connection):
-    """Counts how often it sends at once, instead of when the reactor next looks; a full one takes nothing at once."""
+    """Counts the direct sends that bypass the reactor's write buffer. With `is_full`, it accepts no direct send."""
 
     connected = True
     TLS = False
@@ -66,7 +66,7 @@ class _Socket(StringTransport, tcp.Connection):
 
 class SendingTests(SynchronousTestCase):
     def test_answers_leave_at_once_and_together(self) -> None:
-        """The client waits; but requests that came together are answered together."""
+        """Responses are sent without waiting for the reactor, and those to pipelined requests share one send."""
         served = Served()
         connection, socket = served.site.buildProtocol(None), _Socket()
         connection.makeConnection(socket)
@@ -88,7 +88,7 @@ class SendingTests(SynchronousTestCase):
         connection.connectionLost(Failure(ConnectionDone()))
 
     def test_a_full_socket_is_left_alone(self) -> None:
-        """What does not leave is held for this client, so it gets no more answers than were made already."""
+        """While the socket is full, responses stay in the buffer, and further requests are not answered."""
         served = Served()
         connection, socket = served.site.buildProtocol(None), _Socket()
         socket.is_full = True
@@ -102,7 +102,7 @@ class SendingTests(SynchronousTestCase):
         connection.connectionLost(Failure(ConnectionDone()))
 
     def test_large_answers_do_not_gather(self) -> None:
-        """A client that asks for much at once, and reads nothing, is not to have it all held ready for it."""
+        """If a client pipelines many large reads and reads nothing, the node buffers only one response."""
         served = Served()
         served.node.put(Set(b"large", bytes(100_000)))
         connection, socket = served.site.buildProtocol(None), _Socket()

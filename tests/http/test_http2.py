@@ -45,7 +45,7 @@ class ConnectionTests(Http2TestCase):
         self.refused(400, "bad_request", other)
 
     def test_a_node_without_such_requests(self) -> None:
-        """It answers as to all that is not HTTP/1.1."""
+        """A node without an HTTP/2 API rejects the preface with 400, like any other data that is not HTTP/1.1."""
         self.served.api.http2 = None
         self.client.send(self.h2.data_to_send())
         self.refused(400, "bad_request")
@@ -417,7 +417,7 @@ class LimitTests(Http2TestCase):
 
 class UnusedConnectionTests(Http2TestCase):
     def test_a_connection_with_only_a_preface_is_closed_first(self) -> None:
-        """Who says nothing more is the first to go when places are needed."""
+        """At the connection limit, a client that has sent no request is the first to be disconnected."""
         client: Client = self.client
         client.send(self.h2.data_to_send())
         self.clock.advance(1)

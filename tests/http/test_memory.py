@@ -33,7 +33,7 @@ def served() -> Iterator[Served]:
 
 
 def status_and_code(client: Client) -> tuple[int, str]:
-    """The last answer's."""
+    """Return the status and the error code of the last response."""
     head, _, body = client.transport.value().rpartition(b"HTTP/1.1 ")[2].partition(b"\r\n\r\n")
     return int(head[:3]), body.partition(b'"code":"')[2].partition(b'"')[0].decode()
 
@@ -99,7 +99,7 @@ def test_an_unread_answer_to_a_write(served: Served) -> None:
 
 
 def test_messages_for_slow_watchers(served: Served) -> None:
-    """All who are sent a message share it. Those for whom there is no room are cut, and go on where they were."""
+    """Watchers share one copy of a message. A watcher that exceeds the memory budget is disconnected, and can resume."""
     watch = get("/v1/watch?level=stale&prefix=")
     slow = [connected(served, watch, is_reading=False) for _ in range(20)]
     served.node.change(Set(b"a", LARGE * 2))

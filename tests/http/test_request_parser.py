@@ -19,7 +19,7 @@ def _refuse(data: bytes) -> None:
 
 
 def _blind_parser(callbacks: object) -> object:
-    """A parser that takes nothing."""
+    """Return a parser that rejects all input."""
     return SimpleNamespace(feed_data=_refuse)
 
 
@@ -29,7 +29,7 @@ class RequestParserTests(RequestParserCase):
         return self.parser.next()
 
     def blind(self) -> None:
-        """From now on llhttp takes nothing."""
+        """Make llhttp reject all input, so that only requests with cached headers can be read."""
         patcher = patch("hraft.http.request_parser.HttpRequestParser", _blind_parser)
         patcher.start()
         self.addCleanup(patcher.stop)
@@ -148,7 +148,7 @@ class RequestParserTests(RequestParserCase):
                 self.assertEqual(f"{key}, 5/1".encode(), request.header(b"idempotency-key"))
 
     def test_headers_that_came_in_parts(self) -> None:
-        """They too are known afterwards; and headers that come in parts are parsed, so as to be refused as soon as possible."""
+        """Such headers are cached, too. Incomplete headers always go to the parser, so that bad ones are refused early."""
         data = post(b"{}")
         self.assertIsNone(self.read(data[:20]))
         first = self.read(data[20:])
@@ -158,7 +158,7 @@ class RequestParserTests(RequestParserCase):
             self.read(data[:30])
 
     def test_o23_other_headers_are_parsed(self) -> None:
-        """One byte more, less or in another letter, and they are not known: also where they begin, or end, like known ones."""
+        """Headers that differ from cached ones in any byte miss the cache, even if they begin or end the same way."""
         known = b"GET /key/a HTTP/1.1\r\nHost: h\r\n\r\n"
         for headers in (b"\r\n", b"Host: H\r\n\r\n", b"Host: h\r\nX: a\r\n\r\n", b"X: a\r\nHost: h\r\n\r\n", b"Host: h \r\n\r\n"):
             with self.subTest(headers):
@@ -170,7 +170,7 @@ class RequestParserTests(RequestParserCase):
                         self.read(b"GET /key/a HTTP/1.1\r\n" + headers)
 
     def test_o23_the_header_cache_is_bounded(self) -> None:
-        """A client that says something else each time is remembered no better than its last few requests; nor are long ones."""
+        """The cache keeps only the headers of the last few requests, and never long ones."""
         each = [get("/key/a", f"X: {number}") for number in range(HEADERS_KEPT_COUNT + 1)]
         for data in each:
             self.read(data)

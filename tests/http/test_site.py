@@ -99,7 +99,7 @@ class BodyLimitTests(SiteTestCase):
         self.assertEqual(200, self.answer()[0])
 
     def test_expect_100_continue_for_too_much(self) -> None:
-        """No invitation: the client learns before it has sent a byte of the body."""
+        """The client gets 413 instead of 100 Continue, before it has sent any of the body."""
         self.client.send(get("/key", "Expect: 100-continue", f"Content-Length: {LIMIT + 1}", method="POST"))
         self.refused(413, "body_too_large")
 
@@ -150,7 +150,7 @@ class MalformedTests(SiteTestCase):
 
 class ClusterTests(SiteTestCase):
     def test_a_write_for_another_cluster_is_refused(self) -> None:
-        """Ids in it would be those of others here. Each response names the cluster of the node."""
+        """The ids in the write would mean something else in this cluster. Each response names the node's cluster."""
         name = self.served.api.cluster.decode()
         for named, status in ((name, 200), ("0" * 32, 421), (name, 200)):
             client = self.served.connect()
@@ -186,7 +186,7 @@ class SlowClientTests(SiteTestCase):
 
     @pytest.mark.scenario("O3")
     def test_a_busy_node_cuts_slow_clients_too(self) -> None:
-        """A request that has to wait for the others' turn has no more time for that."""
+        """Waiting for other clients' requests does not extend the request timeout."""
         scheduler = self.served.site.scheduler
         self.client.send(b"GET /status HTTP/1.1\r\nHost: h\r\nX-Slow: ")
         for _ in range(9):
@@ -237,7 +237,7 @@ class SlowClientTests(SiteTestCase):
         self.assertEqual(200, self.answer()[0])
 
     def test_half_a_request_behind_a_whole_one(self) -> None:
-        """It came with the other, so nothing has to arrive for its time to begin."""
+        """The timeout of the partial request starts although no further data arrives."""
         self.client.send(get("/status") + b"GET /sta")
         self.assertEqual(200, self.answer()[0])
         self.clock.advance(limits.REQUEST_TIMEOUT_SECONDS)
@@ -281,7 +281,7 @@ class SlowClientTests(SiteTestCase):
 
     @pytest.mark.scenario("O4")
     def test_a_client_that_never_reads(self) -> None:
-        """It is not slow, for its requests are all there; but it is idle, and in the end it is cut off."""
+        """Its requests are complete, so it gets no 408. The idle timeout closes the connection."""
         self.client.transport.is_slow_to_close = self.client.transport.is_slow_to_send = True
         self.node.put(Set(b"k", b"x" * 50_000))
         self.client.send(get("/key/k") * 10)
@@ -350,7 +350,10 @@ class SlowReaderTests(SiteTestCase):
 class ConnectionLimitTests(SiteTestCase):
     @pytest.mark.scenario("O6")
     def test_a_connection_over_the_limit_is_refused(self) -> None:
-        """Clients cannot use up the file descriptors that peers and files need: where all wait, the next is refused."""
+        """If all connections have a request in progress, a new one is refused.
+
+        So clients cannot use up the file descriptors that peers and files need.
+        """
         self.node.at_once = False
         others = [self.client, self.served.connect(), self.served.connect()]
         for other in others:
@@ -428,7 +431,7 @@ class ConnectionLimitTests(SiteTestCase):
         self.assertEqual(200, self.answer()[0])
 
     def test_a_client_that_does_not_read_is_closed_for_a_new_one(self) -> None:
-        """Of what it has sent ahead nothing more is done."""
+        """Its remaining pipelined requests are not executed."""
         self.node.put(Set(b"k", b"x" * 70_000))
         self.client.transport.is_slow_to_send = True
         self.client.send(get("/key/k") + post(b'{"a":"b"}'))
@@ -481,14 +484,14 @@ class ConnectionLimitTests(SiteTestCase):
 class DisconnectTests(SiteTestCase):
     @pytest.mark.scenario("C7")
     def test_a_reader_that_hangs_up(self) -> None:
-        """The same for a read that waits for its confirmation."""
+        """A read that waits for its confirmation is cancelled, and no error is logged."""
         self.client.send(get("/key/a?level=linearizable"))
         self.client.hang_up()
         self.assertTrue(self.node.asked[0].is_cancelled)
         self.assertEqual([], self.flushLoggedErrors())
 
     def test_a_client_that_hangs_up_halfway_through_its_body(self) -> None:
-        """What was not asked completely was not asked."""
+        """An incomplete request is not executed, and no error is logged."""
         self.client.send(post(b'{"a":"b"}')[:-1])
         self.client.hang_up()
         self.assertEqual([], self.node.asked)
@@ -623,7 +626,7 @@ class DrainTests(SiteTestCase):
         self.assertEqual((True, 1), (late.is_closed, len(self.node.asked)))
 
     def test_draining_twice_notifies_both_callers(self) -> None:
-        """So is a caller that comes after the end."""
+        """A caller that comes after the draining has finished is notified, too."""
         self.node.at_once = False
         self.client.send(post(b'{"a":"b"}'))
         first, second = self.served.site.drained(), self.served.site.drained()

@@ -328,7 +328,7 @@ def events_of(client: Client) -> list[tuple[int, list[str]]]:
 
 
 def test_watchers_receive_large_changes_in_slices(served: Served) -> None:
-    """Those in step, those who begin meanwhile, and those who ask for the past: of everything, once, in order."""
+    """Each watcher gets every change once and in order, whether it is up to date, starts meanwhile, or starts in the past."""
 
     def watch(query: str) -> Client:
         client = served.connect()
@@ -380,7 +380,7 @@ class Started:
 
 
 def test_one_large_request_at_a_time() -> None:
-    """64 clients that wrote 1,000 keys each at the same moment held up all others until 64,000 keys were applied."""
+    """Otherwise 64 concurrent writes of 1,000 keys each would block all other clients until 64,000 keys are applied."""
     started = Started()
     for _ in range(3):
         started.ask()

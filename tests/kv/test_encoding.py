@@ -10,7 +10,7 @@ from hraft.kv.encoding import split
 
 @pytest.mark.parametrize("value", [b"\0", b"\x1b[0m", b"\0\n" * 3, b'"{}\\\n'])
 def test_long_values_do_not_grow_sixfold(value: bytes) -> None:
-    """1 MiB of NUL bytes was an entry of 6 MiB, which took each node 130 ms and deposed the leader."""
+    """With JSON escapes, 1 MiB of NUL bytes would be an entry of 6 MiB, which can block the nodes and depose the leader."""
     command = Set(b"key", value * (limits.REQUEST_BODY_BYTES // len(value)))
     line = encode_command(command)
     assert len(line) < 2.3 * limits.REQUEST_BODY_BYTES

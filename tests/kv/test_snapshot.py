@@ -98,7 +98,7 @@ DAMAGED = {
 
 class SnapshotTests(TestCase):
     def test_canonical_lines_are_without_the_history(self) -> None:
-        """It begins where a node read a snapshot of format 1: members that did so at different entries have equal keys only."""
+        """A node's history begins where it restored a snapshot of format 1, so members with equal keys can differ in it."""
         store = KeyValueStore()
         store.apply(1, encode_command(Set(b"a", b"1")))
         old = [b'{"store":1,"revision":1,"keys":1}', *list(store.snapshot())[1:2]]

@@ -1,4 +1,4 @@
-"""What looks free is free, whatever else the store contains."""
+"""Cheap operations stay cheap, however much else the store contains."""
 
 import gc
 

@@ -8,7 +8,10 @@ from hraft.kv.store import KeyValueStore
 
 class DeterminismTests(TestCase):
     def test_the_words_of_refusals(self) -> None:
-        """Sessions keep and count them: nodes of two releases that word one otherwise would have two states, for ever."""
+        """Sessions store these texts and count their size.
+
+        If two releases worded one differently, the states of their nodes would diverge permanently.
+        """
         every = Compare(b"", "version", ">", 0, b"")
         words = {
             "lease 9 does not exist or has expired": Transaction((), (Put(b"a", b"", 9),)),

@@ -138,7 +138,7 @@ class SessionTests(TestCase):
             self.assertEqual("session_expired", again.code)
 
     def test_another_command_under_the_same_serial(self) -> None:
-        """A mistake of the client's: neither is the first answer its answer, nor may it be done."""
+        """Reusing a serial is a bug in the client. The command is refused: it neither runs nor gets the stored result."""
         sessions = Sessions()
         sessions.open(1)
         self.done(sessions, 1, 1)
@@ -146,7 +146,7 @@ class SessionTests(TestCase):
 
     @pytest.mark.scenario("C3", "S14")
     def test_what_is_left_out_of_memory_is_left_out_after_a_restore(self) -> None:
-        """The order in which clients go is part of the state: two nodes must refuse the same ones."""
+        """A snapshot preserves the eviction order of the sessions, because all nodes must expire the same ones."""
         store = KeyValueStore()
         for index in (1, 2):
             store.apply(index, encode_command(OpenSession()))

@@ -41,11 +41,11 @@ class KeyTests(TestCase):
         self.assertFalse(user(Rule(b"w/", "write"), role="read").may("write", b"w/1", None))
 
     def test_no_rules_at_all(self) -> None:
-        """An empty list is none of the keys, and not all."""
+        """An empty list of rules grants access to no key, not to all keys."""
         self.assertFalse(user().may("read", b"k", None))
 
     def test_the_last_prefix(self) -> None:
-        """A prefix of 0xff has no end, and gives no key before it."""
+        """The range of the prefix 0xff has no upper bound, but the rule grants no key below the prefix."""
         asked = user(Rule(b"\xff", "read"))
         self.assertTrue(asked.may("read", b"\xff\xff", TO_THE_LAST))
         self.assertFalse(asked.may("read", b"\xfe", TO_THE_LAST))
@@ -102,7 +102,7 @@ class StoreTests(TestCase):
         self.assertEqual({"ada": User("ada", "admin", index=3)}, self.store.users)
 
     def test_each_change_is_noticed(self) -> None:
-        """Nodes compare the mapping, and a snapshot keeps the one of its moment."""
+        """Each change replaces the `users` mapping: nodes compare it by identity, and a snapshot keeps the old one."""
         self.apply(3, SetUser(User("ada", "admin")))
         before, snapshot = self.store.users, self.store.snapshot()
         self.apply(4, SetUser(User("bob", "admin")))

@@ -88,12 +88,12 @@ class EndpointStringTests(TestCase):
     """Twisted endpoint strings."""
 
     def test_no_address_for_others(self) -> None:
-        """Twisted reads them, so the operator says what other nodes dial."""
+        """Only Twisted interprets endpoint strings, so the operator has to set the advertised address."""
         for text in ("unix:/run/hraft", "systemd:domain=INET:name=http", "TCP:11000"):
             self.assertEqual((Endpoint(text), None), (parse_listening(text), advertised(parse_listening(text))))
 
     def test_targets(self) -> None:
-        """A target may be the beginning of a URL; an address alone is as its reader is."""
+        """A target may have a URL scheme. Without one, the `is_https` argument decides whether it uses HTTPS."""
         self.assertEqual(Address("a", 1), parse_target("http://a:1", is_https=True))
         for target, is_https in (("https://a:1", False), ("a:1", True)):
             found = parse_target(target, is_https)
@@ -125,7 +125,7 @@ class EndpointStringTests(TestCase):
             self.assertFalse(is_loopback(parse_listening(text)), text)
 
     def test_no_host_is_called_as_an_endpoint_string_begins(self) -> None:
-        """What one node tells as host:port, another would dial as something else."""
+        """Another node would take an address such as `tcp:80` for a Twisted endpoint string."""
         for parse, text in (
             (parse_advertised, "TCP:80"),
             (parse_target, "tcp4:80"),

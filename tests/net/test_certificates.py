@@ -57,7 +57,7 @@ class FileTests(TestCase):
         return str(path)
 
     def test_good_files(self) -> None:
-        """They give what a context needs, and when it ends."""
+        """Loading returns the chain, the authorities and the expiry time, without warnings."""
         found = load(CertificateFiles(self.made.certificate, self.made.key, certificates.ca()), BOTH, NOW, True)
         self.assertEqual((self.made.expires_at, 1, 1), (found.expires_at, len(found.chain), len(found.authorities)))
         self.assertEqual((), found.warnings)
@@ -133,7 +133,7 @@ class FileTests(TestCase):
         self.assertIn("passphrase", self.refused(self.made.certificate, self.file("locked", locked)))
 
     def test_one_that_is_for_clients_only(self) -> None:
-        """Peers are dialled as well as they dial, and would find out one by one."""
+        """The certificate is rejected, because a node also accepts connections. Otherwise each peer would fail separately."""
         only = certificates.client()
         self.assertIn("does not allow servers", self.refused(only.certificate, only.key))
 
@@ -163,7 +163,7 @@ class FileTests(TestCase):
         self.assertIn(f"--key {key} is no secret: other users of this machine can read it", warning)
 
     def test_key_of_another_user_is_a_warning(self) -> None:
-        """That user may put his own in its place; root's is as good as the node's own."""
+        """That user could replace the key. A key that belongs to root or to the node's user causes no warning."""
         with patch("hraft.net.certificates.is_anothers", return_value=True):
             found = load(CertificateFiles(self.made.certificate, self.made.key), BOTH, NOW)
         [warning] = found.warnings

@@ -58,7 +58,7 @@ class ListenTests(SynchronousTestCase):
 
     @needs_posix
     def test_many_connections_are_accepted_in_several_turns(self) -> None:
-        """Or all that were accepted before it would look silent: they are read between two turns only."""
+        """Connections are only read between reactor turns. If all were accepted in one turn, they would all look idle."""
 
         class Counting(Factory):
             accepted_count = 0

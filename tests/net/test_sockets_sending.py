@@ -57,19 +57,19 @@ class SendTests(TestCase):
         self.assert_after_send([b"answer"], [], _Connection())
 
     def test_a_socket_that_is_full_on_the_way(self) -> None:
-        """What it did not take goes the ordinary way, and with it the pause of who writes too much."""
+        """The bytes that the socket did not accept go through `transport.write`, which applies backpressure."""
         connection = _Connection()
         connection.room_bytes = 2
         self.assert_after_send([b"an"], [b"swer"], connection)
 
     def test_a_full_socket(self) -> None:
-        """The same for all of it."""
+        """All bytes go through `transport.write`."""
         connection = _Connection()
         connection.room_bytes = 0
         self.assert_after_send([], [b"answer"], connection)
 
     def test_data_is_sent_in_order(self) -> None:
-        """Twisted has two places for it."""
+        """Nothing is sent directly while one of Twisted's two write buffers has earlier data."""
         for place, waiting in (("dataBuffer", b"before"), ("_tempDataBuffer", [b"before"])):
             connection = _Connection()
             setattr(connection, place, waiting)
@@ -82,7 +82,7 @@ class SendTests(TestCase):
         self.assert_after_send([], [b"answer"], connection)
 
     def test_left_to_the_reactor(self) -> None:
-        """A closing connection is the reactor's; TLS has bytes of its own to write, and when."""
+        """Nothing is sent directly on a closed or closing connection, or with TLS, which controls its own writes."""
         for connection in (_Connection(connected=False), _Connection(disconnecting=True), _Connection(is_tls=True)):
             self.assert_after_send([], [b"answer"], connection)
 
@@ -93,7 +93,7 @@ class SendTests(TestCase):
         self.assertEqual(b"answer", transport.value())
 
     def test_the_buffers_of_twisted(self) -> None:
-        """That of what was written since the last sending has no public name: another version might give it another."""
+        """hraft reads Twisted's private `_tempDataBuffer`, which another Twisted version might rename."""
         with socket.socket() as handle:
             connection = tcp.Connection(handle, None, object())
             connection.connected, connection.startWriting = True, lambda: None
@@ -106,7 +106,7 @@ class LoseAfterTests(TestCase):
     """What was sent to a machine that is no longer there."""
 
     def test_the_timeout_is_set_on_the_socket(self) -> None:
-        """In milliseconds; it is the only one who knows what was acknowledged."""
+        """TCP_USER_TIMEOUT is in milliseconds. Only the kernel can tell which data was acknowledged."""
         connection = _Connection()
         with socket.socket() as connection.handle:
             lose_after(connection, 60.5)

@@ -53,7 +53,7 @@ class ResumptionTests(TestCase):
             self.assertFalse(self.shaken(context, first.session).session_reused)
 
     def shaken(self, context: ssl.SSLContext, session: ssl.SSLSession | None) -> ssl.SSLObject:
-        """The client's end after a handshake and a few words."""
+        """Complete a handshake, transfer some data, and return the client's end of the connection."""
         to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
         client = context.wrap_bio(to_client, to_server, server_hostname="localhost", session=session)
         end = SSL.Connection(server(certificates.node("localhost"))(), None)
@@ -109,7 +109,7 @@ class AcceptedTests(TlsTestCase):
         self.assertEqual((b"last words", True), (ends.client.received, ends.is_over))
 
     def test_closing_does_not_wait_for_a_hung_peer(self) -> None:
-        """TLS wants a last word from both; a program that has done its work must end all the same."""
+        """A TLS shutdown needs a close_notify from both sides, but a program must be able to exit without the peer's."""
         ends = self.ends(server(certificates.node("localhost")), dialler())
         ends.client.transport.loseConnection()  # type: ignore[union-attr]
         self.assertFalse(ends.near.disconnecting)
@@ -117,7 +117,7 @@ class AcceptedTests(TlsTestCase):
         self.assertTrue(ends.near.was_aborted)
 
     def test_aborting_twice_and_after_the_end(self) -> None:
-        """As timers do."""
+        """Timers can abort a connection that is already closed."""
         ends = self.ends(server(certificates.node("localhost")), dialler())
         for _ in range(2):
             ends.dialled.abortConnection()
@@ -126,7 +126,7 @@ class AcceptedTests(TlsTestCase):
         self.assertTrue(ends.is_over)
 
     def test_old_versions_of_tls_are_rejected(self) -> None:
-        """TLS 1.1 is no more."""
+        """TLS 1.2 is the minimum."""
         ends = self.ends(server(certificates.node("localhost")), dialler())
         connection = ends.accepted.getHandle()
         self.assertIn(connection.get_protocol_version_name(), ("TLSv1.2", "TLSv1.3"))
@@ -147,7 +147,7 @@ class AcceptedTests(TlsTestCase):
 @pytest.mark.scenario("O18")
 class RejectedTests(TlsTestCase):
     def test_the_certificate_of_another_host(self) -> None:
-        """A node's certificate is no proof to be another node."""
+        """A node cannot use its certificate to pose as another node."""
         for host in ("elsewhere", "127.0.0.1"):
             ends = self.ends(server(certificates.node("localhost")), dialler(), host)
             self.assertEqual(f"the certificate is valid for localhost, not for {host}", self.refused(ends))
@@ -161,7 +161,7 @@ class RejectedTests(TlsTestCase):
         )
 
     def test_an_expired_certificate_is_rejected(self) -> None:
-        """Of who is dialled, and of who dials."""
+        """This applies to both the server's and the client's certificate."""
         ends = self.ends(server(certificates.expired("localhost")), dialler())
         self.assertEqual("the certificate has expired", self.refused(ends))
         ends = self.ends(
@@ -171,12 +171,12 @@ class RejectedTests(TlsTestCase):
         self.assertEqual("the certificate has expired", ends.accepted.objection)
 
     def test_a_client_without_a_certificate(self) -> None:
-        """Where one is wanted; with TLS 1.3 it hears of that only after its own part is done."""
+        """The server requires a certificate. With TLS 1.3, the client is rejected only after its side of the handshake."""
         ends = self.ends(server(certificates.node("localhost"), certificates.ca()), dialler())
         self.assert_turned_away(ends, "the other side requires a certificate, but none is configured")
 
     def test_a_client_of_another_authority(self) -> None:
-        """The same."""
+        """The server rejects the client, whose error names the reason."""
         made = certificates.client("other")
         ends = self.ends(server(certificates.node("localhost"), certificates.ca()), dialler(None, made))
         self.assert_turned_away(ends, "the other side does not trust the authority that issued our certificate")
@@ -193,7 +193,7 @@ class RejectedTests(TlsTestCase):
         self.assertEqual((b"", True), (ends.server.received, ends.is_over))
 
     def test_system_authorities_are_used_without_cacert(self) -> None:
-        """And does not know our authority."""
+        """The system's authorities do not include the test authority, so the connection is refused."""
         context = client_context(certificates.credentials())
         self.refused(self.ends(server(certificates.node("localhost")), lambda: context))
 
@@ -201,7 +201,7 @@ class RejectedTests(TlsTestCase):
 @pytest.mark.scenario("O3", "O18")
 class ProtocolMismatchTests(TlsTestCase):
     def test_plain_text_on_a_tls_port(self) -> None:
-        """They get an error, in the one way that is safe, and closed at once."""
+        """The client gets a fixed error in plain text, and the connection is closed at once."""
         ends = self.ends(server(certificates.node("localhost")), None)
         ends.client.say(b"GET / HTTP/1.1\r\n\r\n")
         ends.flush()
@@ -217,14 +217,14 @@ class ProtocolMismatchTests(TlsTestCase):
         self.assertEqual("the other side does not use TLS", str(self.failureResultOf(ends.connecting).value))
 
     def test_noise_in_the_handshake(self) -> None:
-        """It begins like one, and is none."""
+        """Data that only begins like a TLS handshake closes the connection."""
         ends = self.ends(server(certificates.node("localhost")), None)
         ends.client.say(b"\x16\x03\x01\x00\x05hello and more")
         ends.flush()
         self.assertEqual((b"", True), (ends.server.received, ends.is_over))
 
     def test_slow_handshake_is_aborted(self) -> None:
-        """Twisted would wait for ever; who says nothing, or one byte a second, is cut."""
+        """Twisted has no handshake timeout, so a peer that sends one byte a second could keep the connection for ever."""
         for is_client in (False, True):
             ends = self.ends(None if is_client else server(certificates.node("localhost")), dialler() if is_client else None)
             hello = b"\x16\x03\x03\x02\x00\x02\x00\x01\xfc\x03" if is_client else b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03"
@@ -237,7 +237,7 @@ class ProtocolMismatchTests(TlsTestCase):
                 self.assertIn("TLS", str(self.failureResultOf(ends.connecting, HandshakeFailed).value))
 
     def test_a_silent_peer(self) -> None:
-        """The same."""
+        """A peer that sends nothing is disconnected after the handshake timeout."""
         ends = self.ends(server(certificates.node("localhost")), None)
         ends.flush(TLS_HANDSHAKE_TIMEOUT_SECONDS - 1)
         self.assertFalse(ends.is_over)
@@ -246,7 +246,7 @@ class ProtocolMismatchTests(TlsTestCase):
         self.assertEqual("no TLS handshake within 10 s", ends.accepted.objection)
 
     def test_giving_up_ends_the_connection(self) -> None:
-        """A dialler's own time-out is the shorter one."""
+        """The dialler cancels its attempt, because its own timeout is shorter than the handshake timeout."""
         ends = self.ends(None, dialler())
         ends.connecting.cancel()
         ends.flush()
@@ -256,7 +256,10 @@ class ProtocolMismatchTests(TlsTestCase):
 
 class PausingTests(TlsTestCase):
     def test_a_pause_does_not_stop_the_handshake(self) -> None:
-        """What is written before it waits for it, and so asks for a pause; which would then never end."""
+        """Data that is written before the handshake is buffered, which can cause a pause.
+
+        If that pause stopped the handshake, it would never end.
+        """
         ends = Ends(server(certificates.node("localhost")), dialler())
         self.addCleanup(self.leave, ends)
         ends.accepted.pauseProducing()

@@ -130,7 +130,7 @@ class RenewalTests(SynchronousTestCase):
         self.assertEqual([], [line for line in self.lines if line.startswith("error")])
 
     def test_bad_files_at_the_start(self) -> None:
-        """There is nothing to go on with."""
+        """Opening fails, because there is no earlier certificate to fall back on."""
         for bad, key in ((self.new, self.old), (certificates.weak("h"), None)):
             self.put(bad, key)
             self.assertRaises(CertificateUnusable, self.live.open)
@@ -198,7 +198,7 @@ class RenewalTests(SynchronousTestCase):
         self.assertEqual(self.new.expires_at, self.live.expires_at)
 
     def test_nothing_is_left(self) -> None:
-        """Of a node that has stopped."""
+        """No timer remains after the stop."""
         self.live.start()
         self.live.stop()
         self.live.stop()

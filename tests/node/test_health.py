@@ -48,7 +48,7 @@ class AlarmTests(TestCase):
             self.fields = event
 
     def test_one_alarm_for_one_condition(self) -> None:
-        """Found again and again it is one line in the log, and keeps the time at which it began; over, it is gone."""
+        """A condition that is detected repeatedly is logged once, and its alarm keeps its start time until it is cleared."""
         self.alarms.activate(Alarm(DISK_FULL, ("node0",), "3 MiB left"))
         self.clock.advance(5)
         self.alarms.activate(Alarm(DISK_FULL, ("node0",), "2 MiB left"))
@@ -98,7 +98,7 @@ class RoomTests(TestCase):
 
     @pytest.mark.scenario("O16")
     def test_disk_alarm_clears_with_a_margin_above_the_reserve(self) -> None:
-        """A disk at the bound does not refuse every second write: there must be a quarter more than the reserve."""
+        """The alarm clears at a quarter above the reserve, so that it does not flap when the free space is at the limit."""
         self.has(63)
         self.assertEqual([DISK_FULL], [alarm.kind for alarm in self.service.alarms.active])
         self.has(70)
@@ -110,7 +110,7 @@ class RoomTests(TestCase):
         self.assertIsNone(self.write().error, "above the reserve nothing is refused unless it was below")
 
     def test_a_node_that_is_short_of_room_is_not_ready(self) -> None:
-        """Clients had better go elsewhere, and its line says why."""
+        """Clients should use another node. The failed check names the reason."""
         self.has(1)
         failed = [check for check in self.service.readiness() if not check.is_ok]
         self.assertEqual(["disk"], [check.name for check in failed])
@@ -129,7 +129,7 @@ class RoomTests(TestCase):
         self.assertFalse(frees_room(b"{}"))
 
     def test_a_directory_that_cannot_be_asked(self) -> None:
-        """It says nothing of room: no alarm, no defect, and the next look is taken."""
+        """If the free space cannot be determined, the node raises no alarm, keeps running, and checks again later."""
 
         def gone() -> DiskUse:
             raise FileNotFoundError("gone")
@@ -202,10 +202,10 @@ class ReadyTests(TestCase):
 
 
 class MemberStatusTests(MemberStatusCase):
-    """What members tell each other, beside Raft, of how they are."""
+    """The status reports that members exchange outside of Raft."""
 
     def test_a_leader_of_an_earlier_release(self) -> None:
-        """Does not know the question: then a follower knows what it knew before, and asks again."""
+        """Such a leader does not support `ShareView`. The follower keeps its previous views, and asks again later."""
         follower = self.cluster.followers()[0]
         call = follower.transport.call
 

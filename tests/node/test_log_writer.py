@@ -52,7 +52,6 @@ class SavesTests(SynchronousTestCase):
         return saves
 
     def test_a_durable_save_is_reported_once(self) -> None:
-        """The loop hears of it once."""
         saves = self.start()
         self.assertEqual(([SAVE], None), (self.saved, saves.in_flight))
 
@@ -91,7 +90,7 @@ class SavesTests(SynchronousTestCase):
         self.assertEqual([], self.clock.getDelayedCalls())
 
     def test_small_ones_may_be_waited_for(self) -> None:
-        """Few clients have nothing better to wait for; many want to be heard while the disk is busy."""
+        """The reactor thread may wait for a small save. A large save means many clients, which it must serve meanwhile."""
         small, large = (
             Save(1, HardState(1), entries=tuple(new_entry(index, 1, EntryKind.NOOP) for index in range(1, count + 1)))
             for count in (SMALL_SAVE_ENTRIES_COUNT, SMALL_SAVE_ENTRIES_COUNT + 1)
@@ -110,4 +109,4 @@ class SavesTests(SynchronousTestCase):
         self.assertEqual([("waited", small), ("thread", large)], ways)
 
     def ignored(self, told: object) -> None:
-        """What it says does not matter."""
+        """A callback that does nothing."""

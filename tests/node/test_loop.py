@@ -119,7 +119,7 @@ class LoopTests(SynchronousTestCase):
         self.assertEqual([], self.turn())
 
     def test_messages_that_arrive_together_share_a_turn(self) -> None:
-        """It does not wait for the reactor, whose timers would cost as much as the turn."""
+        """The Raft loop runs at once, because scheduling it with a reactor timer would cost as much as running it."""
         self.runtime.receive([MESSAGE] * 3)
         self.assertEqual(["step"] * 3 + ["ready"], self.story)
         self.assertEqual([], self.turn())
@@ -174,7 +174,7 @@ class LoopTests(SynchronousTestCase):
         self.assertEqual(expected, self.turn())
 
     def test_a_snapshot_to_send_is_not_sent_as_a_message(self) -> None:
-        """The node's InstallSnapshot is a wish: the file travels in chunks."""
+        """The Raft core's InstallSnapshot is only a request to start a transfer. The file is sent in chunks."""
         self.node.readys = [Ready(send=(Envelope("node0", "node1", InstallSnapshot(7, SNAPSHOT)),))]
         self.loop.wake()
         self.assertEqual(["ready", ("send_snapshot", "node1", 7)], self.turn())

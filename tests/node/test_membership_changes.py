@@ -53,7 +53,6 @@ class MembershipChangeTests(MembershipChangeCase):
         self.assertIsNone(self.change(MemberChange.REMOVE, "node2").error)
 
     def test_unknown_members_are_named_in_the_error(self) -> None:
-        """Who is no member is named."""
         self.assertIn("'x' is not a member", self.refusal(self.change(MemberChange.REMOVE, "x")))
         self.assertIn("'x' is not a learner", self.refusal(self.change(MemberChange.PROMOTE, "x")))
         self.assertIn("'x' is not a voter", self.refusal(self.change(MemberChange.TRANSFER, "x")))
@@ -61,7 +60,6 @@ class MembershipChangeTests(MembershipChangeCase):
         self.assertIn("unknown membership change 'praise'", self.refusal(outcome))
 
     def test_the_last_member_cannot_be_removed(self) -> None:
-        """And not further."""
         self.assertIsNone(self.change(MemberChange.REMOVE, "node1", self.node2).error)
         self.assertIsNone(self.change(MemberChange.REMOVE, "node0", self.node2).error)
         self.assertEqual(["node2"], self.voters())
@@ -118,6 +116,6 @@ class MembershipChangeTests(MembershipChangeCase):
         )
 
     def test_learner_first_even_in_a_cluster_of_one(self) -> None:
-        """What `add` says when it is done: a voter."""
+        """The join reports the role "voter" when it has finished."""
         self.newcomer()
         self.assertEqual(JoinOutcome("voter").role, self.role)

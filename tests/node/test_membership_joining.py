@@ -100,8 +100,10 @@ class JoiningTests(JoiningCase):
 
     @pytest.mark.scenario("D20", "M20")
     def test_a_late_answer_is_no_lost_disk(self) -> None:
-        """One that asked before what it has acknowledged since reads as if it had lost that, until the next. Who is refused for
-        good ends, and then a voter is missing (seed 620476)."""
+        """A delayed response can make a follower look as if it had lost acknowledged entries, until its next response.
+
+        So the join is only refused temporarily. A node that is refused permanently exits, and the cluster would lack a voter.
+        """
         node2 = self.newcomer()
         self.finished(self.cluster.join(node2))
         self.cluster.settle()

@@ -32,7 +32,7 @@ class ProposalsTests(SynchronousTestCase):
 
     @pytest.mark.scenario("C4")
     def test_another_term_at_its_index_means_certainly_not_done(self) -> None:
-        """Committed entries never change: who sees another one committed in its place has lost for ever."""
+        """Committed entries never change, so a proposal can never commit once another entry is committed at its index."""
         lost, other = self.wait(1, 5), self.wait(1, 6)
         self.proposals.applied(EntryId(2, 5), None)
         self.assertIsInstance(lost.error, ProposalDropped)

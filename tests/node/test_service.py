@@ -20,7 +20,7 @@ class WriteTests(ThreeNodes):
     """propose and submit."""
 
     def test_a_write_is_on_every_node(self) -> None:
-        """What the README promises first; and a cluster that stops leaves nothing behind."""
+        """This is the first example of the README. Stopping the cluster leaves nothing behind."""
         written = self.cluster.write("user1", "batman")
         self.assertEqual(Written(1, 1, 1, 1), written.value.result)
         self.cluster.settle()
@@ -75,7 +75,7 @@ class WriteTests(ThreeNodes):
 
     @pytest.mark.scenario("C6")
     def test_what_is_forwarded_is_not_forwarded_again(self) -> None:
-        """Two nodes that take each other for the leader must not play ball with a request."""
+        """Otherwise two nodes that take each other for the leader would forward a request back and forth."""
         for request in (ForwardProposal(set_command("a", "1")), ForwardReadIndex()):
             outcome = Outcome(self.follower.transport.receive_request(self.other.node_id, request))
             self.assertIsInstance(outcome.error, NotLeader)

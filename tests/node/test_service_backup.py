@@ -52,7 +52,6 @@ class BackupTests(SynchronousTestCase):
             cluster.settle()
 
     def test_a_stopping_node_refuses_backups(self) -> None:
-        """A node that is closing its log has nothing to say for."""
         cluster = Cluster().bootstrap(1)
         [member] = cluster.members.values()
         cluster.wait_for(member.service.stopService())

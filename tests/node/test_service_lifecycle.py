@@ -27,7 +27,7 @@ class StoppingTests(SynchronousTestCase):
 
     @pytest.mark.scenario("T2")
     def test_a_leader_hands_over(self) -> None:
-        """What was taken is answered, and the others need no election timeout to go on."""
+        """Accepted writes are answered, and the other nodes get a new leader without waiting for an election timeout."""
         written = [Outcome(self.leader.service.propose(set_command(f"k{n}", "v"))) for n in range(50)]
         began = self.cluster.clock.seconds()
         stopped = Outcome(self.leader.service.stopService())
@@ -42,7 +42,10 @@ class StoppingTests(SynchronousTestCase):
 
     @pytest.mark.scenario("T2")
     def test_what_was_taken_is_answered_before_it_hands_over(self) -> None:
-        """In five nodes one follower may have what a majority has not: handing over to it at once would leave clients unsure."""
+        """With five nodes, one follower can have an entry that is not committed yet.
+
+        Transferring the leadership to that follower at once would leave the outcome of the write unknown.
+        """
         cluster = Cluster().bootstrap(5)
         leader, slow = cluster.the_leader(), cluster.followers()[1:]
         for member in slow:

@@ -119,7 +119,7 @@ class ApplyingTests(SynchronousTestCase):
         self.assertEqual(200, len(self.tape.applied))
 
     def test_a_turn_ends_after_one_expensive_entry(self) -> None:
-        """32 entries of 10,000 keys took 3.7 s, because the time was checked only every 32 entries."""
+        """The time is checked after each entry, because 32 entries of 10,000 keys can take several seconds."""
         self.tape.seconds_each = APPLY_TURN_SECONDS
         self.applying.committed(commands(1, 3))
         self.assertEqual(["1:1"], self.tape.applied)
@@ -177,7 +177,7 @@ class ApplyingTests(SynchronousTestCase):
 
     @pytest.mark.scenario("S13")
     def test_the_older_of_two_snapshots_is_not_shown(self) -> None:
-        """Not even for a moment: entries between the two would be applied to it, that are not there to be applied."""
+        """Not even briefly, because the entries between the two snapshots are missing and could not be applied to it."""
         first, second = snapshot_at(5), snapshot_at(9)
         self.applying.expect_restore(first)
         self.applying.restore(first)
@@ -221,7 +221,7 @@ class ApplyingTests(SynchronousTestCase):
         self.assertEqual(1, len(self.flushLoggedErrors(ValueError)))
 
     def test_counts_since_the_last_snapshot(self) -> None:
-        """By which the next one is due; a received one counts as well as our own."""
+        """The counts decide when the next snapshot is due. A received snapshot resets them, like one that the node takes."""
         self.applying.committed(commands(1, 3))
         size_bytes = sum(entry.size_bytes for entry in commands(1, 3))
         counted = (self.applying.entries_since_snapshot_count, self.applying.bytes_since_snapshot)

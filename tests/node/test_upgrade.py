@@ -32,7 +32,7 @@ def test_the_level_stays_when_members_change() -> None:
 
 
 def test_a_node_knows_the_level_when_it_starts() -> None:
-    """Before it has applied its log. In the form of an earlier release, some commands do something else."""
+    """The level is needed before the log is applied, because some commands behave differently in an older encoding."""
     cluster = Cluster().bootstrap(3)
     member = cluster.followers()[0]
     member.crash()

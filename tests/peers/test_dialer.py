@@ -164,7 +164,7 @@ class DiallingTests(PeersTestCase):
         self.assertEqual([], self.network.clock.getDelayedCalls())
 
     def test_peers_may_be_named_before_the_start(self) -> None:
-        """They are dialled when there is somebody to hear them."""
+        """The peers are dialled only after the start, when the node can receive their messages."""
         node = self.network.node("n5", starts=False)
         node.transport.set_peers({"n1": "n1:1"})
         node.transport.send(message(3))
@@ -312,7 +312,7 @@ class PressureTests(PeersTestCase):
         self.assertEqual(2, self.network.dialled.count("n2:1"))
 
     def test_a_slow_peer_is_alive(self) -> None:
-        """It takes a little in each second, and its answer to a ping is far behind: no reason to start again from zero."""
+        """A peer that reads a little each second stays connected, although its response to a ping is far behind."""
         self.link.client_wire.is_stuck = True
         for _ in range(20):
             self.one.transport.send(big_message(500_000))
@@ -332,7 +332,7 @@ class PressureTests(PeersTestCase):
 
 class DuplicateTests(PeersTestCase):
     def test_the_newest_connection_of_a_peer_counts(self) -> None:
-        """Its old one is half-open, or it would not have dialled: nothing is said there, and it goes within seconds."""
+        """A peer only dials again if its old connection is half-open. That one is silent, and is closed within seconds."""
         one, two = self.network.pair()
         self.network.connections[0].vanish()
         other = Node(self.network, one.transport.identity)
@@ -388,7 +388,7 @@ class StopTests(PeersTestCase):
         self.successResultOf(stopped)
 
     def test_in_the_middle_of_everything(self) -> None:
-        """Dialling, waiting, greeting, half greeted, pressed: nothing is left, nothing raises."""
+        """A stop with connections in every state of dialling and handshake leaves nothing behind, and raises nothing."""
         network: Network = self.network
         one = network.node("n1")
         network.silent.add("n3:1")

@@ -67,7 +67,7 @@ class SecuredPeersTests(PeersTestCase):
         self.assertEqual((sent, [chunk]), (two.messages, [envelope.message for envelope in two.chunks]))
 
     def test_questions_and_dial_back(self) -> None:
-        """The hello is what it was."""
+        """Requests and dial-back work over TLS as they do without it."""
         one, two = self.network.pair()
         answer = one.transport.call("n2", ForwardProposal(b"1"))
         self.network.flush()
@@ -96,7 +96,7 @@ class SecuredPeersTests(PeersTestCase):
         self.assertIn("not for n2", self.failureResultOf(found, PeerUnreachable).getErrorMessage())
 
     def test_a_node_of_another_authority(self) -> None:
-        """In neither direction."""
+        """No message is delivered in either direction."""
         self.secured.shown["n2"] = certificates.node("n2", by="other")
         lines = self.logged()
         one, two = self.node_pair()
@@ -132,7 +132,7 @@ class SecuredPeersTests(PeersTestCase):
         self.assertEqual((True, {}), (connection.is_over, node.transport._accepted.connections))
 
     def test_tls_where_there_is_none(self) -> None:
-        """A node that was started without it tells one that was started with it by hanging up."""
+        """A node without TLS closes the connection, and the node with TLS logs the reason."""
         plain = Network.node(self.network, "n2")
         one = self.network.node("n1")
         one.transport.set_peers({"n2": "n2:1"})

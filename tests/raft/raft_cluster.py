@@ -1,4 +1,4 @@
-"""The cluster of `hraft study`, with more words for tests."""
+"""The cluster of `hraft study`, with additional helper methods for tests."""
 
 from hraft.errors import NotLeader
 from hraft.raft.node import RaftNode
@@ -17,7 +17,7 @@ class Cluster(cluster.Cluster):
         self.deliver(Envelope(sender, to, message))
 
     def leader(self) -> str | None:
-        """Who leads the latest term, if anybody who is up does."""
+        """Return the running leader with the highest term, or None if there is none."""
         leading = [name for name, server in self.servers.items() if server.node and server.node.role is Role.LEADER]
         return max(leading, key=lambda name: self[name].current_term, default=None)
 

@@ -1,9 +1,9 @@
-"""One seed, one world: a cluster, a cruel network, disks that stall, and everything checked after every event.
+"""A seeded simulation of a Raft cluster with network and disk faults. Invariants are checked after every event.
 
-`World(seed).run()` plays a first act full of faults and a second one without, in which the cluster must recover. Whatever
-may never be raises InvariantBroken; a world that does not recover raises Stuck. A seed is a bug report:
+`World(seed).run()` runs a first phase with faults, and a second one without, in which the cluster must recover. A safety
+violation raises InvariantBroken, and a cluster that does not recover raises Stuck. The seed is enough to reproduce a failure:
 
-    python -m tests.raft.raft_worlds SEED            tells the story of one seed
+    python -m tests.raft.raft_worlds SEED            prints the trace of one seed
     python -m tests.raft.raft_worlds FIRST LAST      runs many, and prints those that fail
 """
 
@@ -62,7 +62,10 @@ class Weather:
 
     @classmethod
     def of(cls, chance: random.Random) -> Weather:
-        """Some worlds are calm in one respect or another, so that every fault also gets to be alone; some dwell on one thing."""
+        """Draw the fault rates of one run.
+
+        Some rates are zero, so that each fault also occurs alone. Some runs emphasize one area, such as elections.
+        """
 
         def sometimes(low: float, high: float, probability: float = 0.6) -> float:
             return chance.uniform(low, high) if chance.random() < probability else 0.0
@@ -245,7 +248,7 @@ class World:
             self.later(ticks, lambda: self._arrive(envelope))
 
     def _lose_snapshot(self, envelope: Envelope) -> None:
-        """A transfer that ends badly; mostly the leader's service notices."""
+        """Let a snapshot transfer fail. In most cases, the leader is notified."""
         server = self.servers[envelope.sender]
         node = server.node
         noticed = self.chance.random() < 0.7
@@ -281,7 +284,7 @@ class World:
     # --- fate ------------------------------------------------------------------------------------
 
     def _fate(self) -> None:
-        """What befalls the cluster in one tick."""
+        """Inject the random faults of one tick."""
         weather, chance = self.weather, self.chance
         name = self._victim()
         if self.applying.random() < 0.1:
@@ -314,7 +317,7 @@ class World:
             self.cluster[name].set_behind(is_behind)
 
     def _victim(self) -> str:
-        """Leaders are more interesting than others, and so are those who are in the middle of a save."""
+        """Choose the node for the next fault. Leaders and nodes in the middle of a save are preferred."""
         luck = self.chance.random()
         if luck < 0.4:
             victims = [name for name in self.servers if self._is_awake(name) and self.cluster[name].role is Role.LEADER]
@@ -345,7 +348,7 @@ class World:
             self.cluster.restart(name)
 
     def _resume(self, name: str) -> None:
-        """What came while the process stood still is read all at once; a client may be quicker."""
+        """Resume a paused node, and deliver its queued messages at once. A client's read may come before them."""
         came = self.paused.pop(name, [])
         if self.servers[name].node is not None and self.cluster[name].role is Role.LEADER and not self.is_calm:
             self._read(name)
@@ -436,7 +439,7 @@ class World:
         self.reads_asked = {key: index for key, index in self.reads_asked.items() if key[0] != name}
 
     def _ask(self, what: str, event: Callable[[str], object], name: str | None = None) -> bool:
-        """Ask one of those that believe they lead; returns whether something was done."""
+        """Send a request to a node that regards itself as the leader. Return whether the node accepted it."""
         leaders = [name for name in self.servers if self._is_awake(name) and self.cluster[name].role is Role.LEADER]
         if not leaders:
             return False

@@ -71,7 +71,7 @@ class ElectionTests(TestCase):
         self.assertEqual(Role.CANDIDATE, solo.node.role)
 
     def test_refusals_of_a_majority_end_it(self) -> None:
-        """Whoever cannot win any more waits for another."""
+        """A candidate that can no longer win becomes a follower."""
         solo = Solo()
         solo.stand()
         solo.hear("n2", RequestVoteResponse(2, False))
@@ -407,7 +407,7 @@ class ClusterTests(TestCase):
 
     @pytest.mark.scenario("E16", "N1")
     def test_e16_leader_that_can_send_but_not_hear(self) -> None:
-        """One way is not enough: whoever is not answered does not lead."""
+        """A leader steps down if it receives no responses for an election timeout."""
         solo = Solo()
         solo.reign()
         solo.tick(9)
@@ -481,7 +481,7 @@ class BehindTests(TestCase):
             self.assertIsNone(solo.node.leader_id)
 
     def test_votes_do_not_depend_on_it(self) -> None:
-        """Or the others could not elect anybody."""
+        """A node that is behind still votes. Otherwise the other nodes could not elect a leader."""
         solo = Solo()
         solo.node.set_behind(True)
         self.assertEqual([PreVoteResponse(2, True)], of_kind(solo.hear("n2", PreVote(2, 1, 1)), PreVoteResponse))
@@ -539,11 +539,11 @@ LATE = RequestVote(9, 9, 9)
 
 
 class LeaderContactTests(TestCase):
-    """Whoever answered a leader elects nobody for an election timeout, whatever happens to it meanwhile."""
+    """A node that has responded to a leader grants no vote for an election timeout, even if it restarts meanwhile."""
 
     @pytest.mark.scenario("R11")
     def test_a_restart_forgets_no_leader(self) -> None:
-        """A voter that answers, crashes, and votes at once would have two leaders read at the same time."""
+        """If a voter could vote right after a restart, two leaders could serve lease reads at the same time."""
         solo = Solo(fresh=True)
         solo.tick(T - 1)
         self.assertEqual([("n2", PreVoteResponse(1, False))], solo.hear("n2", PreVote(9, 9, 9)))
@@ -553,7 +553,7 @@ class LeaderContactTests(TestCase):
         self.assertEqual([("n2", RequestVoteResponse(9, True))], solo.hear("n2", LATE))
 
     def test_a_cold_start_takes_no_longer(self) -> None:
-        """Nobody's timer is shorter than the time in which votes are refused: all that start at once elect as soon as ever."""
+        """No election timeout is shorter than the time in which a started node refuses votes, so that time adds no delay."""
         cluster = Cluster(voters("n1", "n2", "n3"), choose=lambda low, high: low)
         for name in ("n1", "n2", "n3"):
             cluster.crash(name)
@@ -572,7 +572,7 @@ class LeaderContactTests(TestCase):
 
     @pytest.mark.scenario("R11")
     def test_news_of_a_later_term_end_no_lease(self) -> None:
-        """An answer that was late for its candidate raises the term; its sender must not be elected by that alone."""
+        """A late vote response raises the node's term, but the node still refuses votes while the leader's lease may last."""
         solo = Solo()
         solo.hear("n3", heartbeat(2))
         solo.hear("n2", RequestVoteResponse(9, False))

@@ -157,7 +157,10 @@ class AppendEntriesTests(TestCase):
 
     @pytest.mark.scenario("L15", "L16")
     def test_l15_what_no_leader_says(self) -> None:
-        """Gaps, falling terms, terms of the future, negative places, configurations that are none: dropped with the reason."""
+        """Invalid AppendEntries messages are dropped with a reason.
+
+        Examples are gaps, decreasing terms, future terms and negative indexes.
+        """
         for message in (
             append(2, EntryId(1, 1), command(3, 2)),
             append(2, EntryId(1, 1), command(2, 2), command(4, 2)),
@@ -206,7 +209,7 @@ class InstallSnapshotTests(TestCase):
 
     @pytest.mark.scenario("S4")
     def test_s4_suffix_in_memory_only(self) -> None:
-        """The log continues the snapshot, but the disk does not have it yet: there, all goes, and the suffix comes anew."""
+        """The entries after the snapshot are only in memory. So the log on disk is discarded, and they are saved again."""
         solo = Solo(saves=False)
         solo.hear("n3", append(1, EntryId(1, 1), command(2, 1)))
         solo.hear("n3", append(1, EntryId(1, 2), command(3, 1), command(4, 1)))
@@ -239,7 +242,7 @@ class InstallSnapshotTests(TestCase):
 
     @pytest.mark.scenario("S13")
     def test_s13_second_snapshot_waits(self) -> None:
-        """One is on its way to the disk: the next is not taken in, and the leader will wish for it again."""
+        """While one snapshot is being saved, the next one is ignored. The leader will send it again."""
         solo = Solo(saves=False)
         solo.hear("n2", InstallSnapshot(1, Snapshot(9, 1, THREE)))
         self.assertEqual([], solo.hear("n2", InstallSnapshot(1, Snapshot(20, 1, THREE))))
@@ -269,7 +272,7 @@ class InstallSnapshotTests(TestCase):
         self.assertEqual(Role.FOLLOWER, solo.node.role)
 
     def test_invalid_snapshots_are_dropped(self) -> None:
-        """Of a later term than the leader's, of nothing, of a configuration that is none."""
+        """The cases are a term above the leader's, an index or a term of 0, and an invalid configuration."""
         bad = Snapshot(9, 1, voters("n1").with_learner("n2", "n2:1"))
         bad.configuration.learners["n1"] = "x:1"  # type: ignore[index]
         for snapshot in (Snapshot(9, 3, THREE), Snapshot(0, 1, THREE), Snapshot(9, 0, THREE), bad):

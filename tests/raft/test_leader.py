@@ -286,7 +286,7 @@ class SnapshotTests(TestCase):
                 self.assertEqual("snapshot" if is_snapshot else "replicate", solo.node.status().followers["n2"].progress)
 
     def test_the_request_to_send_a_snapshot_names_it(self) -> None:
-        """Once, and nothing else with entries after it."""
+        """The leader requests the transfer only once, and sends the follower no entries meanwhile."""
         solo = compacted_leader()
         self.assertEqual([("n2", InstallSnapshot(2, Snapshot(5, 1, THREE)))], solo.hear("n2", asks_for(2, 5)))
         self.assertEqual([], of_kind(solo.propose(), AppendEntries, "n2"))
@@ -300,7 +300,10 @@ class SnapshotTests(TestCase):
         self.assertEqual((5, [6]), (message.prev_log_index, [entry.index for entry in message.entries]))
 
     def test_lost_answer_shows_in_a_heartbeat(self) -> None:
-        """Heartbeats carry the snapshot's place: whoever has it agrees, whoever has not refuses, which means nothing yet."""
+        """During a transfer, heartbeats carry the snapshot's last index.
+
+        A follower that has installed the snapshot accepts them. A rejection changes nothing.
+        """
         solo = compacted_leader()
         solo.hear("n2", asks_for(2, 5))
         [beat] = of_kind(solo.tick(3), AppendEntries, "n2")
@@ -322,7 +325,7 @@ class SnapshotTests(TestCase):
 
     @pytest.mark.scenario("S8", "S9")
     def test_s9_silent_transfer_is_wished_for_again(self) -> None:
-        """The follower crashed after it had the file and before it installed it: nobody ever says so."""
+        """The leader retries the transfer, because a follower that crashes before installing the file reports no failure."""
         solo = compacted_leader()
         solo.hear("n2", asks_for(2, 5))
         wishes = []
@@ -333,7 +336,7 @@ class SnapshotTests(TestCase):
         self.assertEqual(2, len(wishes))
 
     def test_silent_follower_gets_heartbeats_only(self) -> None:
-        """A snapshot is dear: it is not sent to whom nobody has heard; when it is heard again, it is."""
+        """A snapshot is expensive, so the leader sends none to an unresponsive follower until that follower responds again."""
         solo = compacted_leader()
         solo.hear("n2", asks_for(2, 5))
         sent = []
@@ -486,7 +489,7 @@ class TransferTests(TestCase):
 
     @pytest.mark.scenario("T1", "D19")
     def test_d19_wiped_target_gets_no_timeout_now(self) -> None:
-        """It has acknowledged everything, and lost it with its disk: it would not stand, and the leader knows."""
+        """The target has lost its acknowledged entries with its disk. The leader has noticed that it would not campaign."""
         solo = Solo()
         solo.reign()
         solo.hear("n2", AppendEntriesResponse(2, False, 2))
@@ -529,7 +532,7 @@ class TransferTests(TestCase):
         self.assertIn(solo.state.leadership.transfer.target, ("n2", "n3"))
 
     def test_best_target_is_chosen(self) -> None:
-        """Without a name, the voter that has most of those that can be heard."""
+        """Without a named target, the leader chooses the responsive voter with the longest log."""
         solo = Solo()
         solo.reign()
         solo.propose()

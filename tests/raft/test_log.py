@@ -46,7 +46,7 @@ logs = st.tuples(st.integers(0, 5), st.lists(st.integers(0, 2), max_size=12)).ma
 
 
 def terms_of(log: Log) -> dict[int, int]:
-    """The twin: every index that can be asked for, and its term."""
+    """Return the term for each index of the log, as a model to compare with."""
     return {index: log.term_at(index) for index in range(log.base.index, log.last_index + 1)}
 
 
@@ -165,7 +165,7 @@ class LogTests(TestCase):
 
 
 class EntryTests(TestCase):
-    """The small facts."""
+    """The order of entry ids."""
 
     @pytest.mark.scenario("E7")
     def test_the_later_term_then_the_longer_log_is_more_up_to_date(self) -> None:
@@ -196,7 +196,7 @@ STEPS = (
 
 
 class Desk:
-    """A log, what watches it, a disk that does as it is told, and messages that wait for it."""
+    """A log with its `PersistenceTracker`, a simulated disk, and an outbox of messages that wait for a save."""
 
     def __init__(self) -> None:
         self.log = Log(entries=[first_entry(ONE)])
@@ -281,7 +281,7 @@ class Desk:
 
 
 class PersistenceTrackerTests(TestCase):
-    """The ABA case and its relatives, told one by one and drawn by chance."""
+    """Entries that are replaced during a save (the ABA problem) and similar cases, as examples and as random sequences."""
 
     @pytest.mark.scenario("L4", "L6", "L22", "L23")
     @given(st.lists(st.tuples(st.sampled_from(STEPS), st.integers(0, 20)), max_size=60))

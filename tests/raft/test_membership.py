@@ -211,7 +211,7 @@ class CatchUpTests(TestCase):
 
     @pytest.mark.scenario("M7")
     def test_m7_not_for_what_it_once_was(self) -> None:
-        """A learner that was near while no change was possible, and fell behind since, has to come near again."""
+        """A learner that caught up while no change was possible, and then fell behind, must catch up again to be promoted."""
         solo = self.leader_with_learner()
         solo.act(lambda: solo.node.add_learner("n5", "n5:1"))
         solo.hear("n4", accepted(2, 4))

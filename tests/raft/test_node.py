@@ -106,7 +106,10 @@ class TermTests(TestCase):
     ids=lambda message: type(message).__name__,
 )
 def test_one_message_does_not_use_up_the_terms(message: Message, begin: Callable[[Solo], object]) -> None:
-    """Who adopted the last possible term could never elect a leader again. A term that was missed in years is believed."""
+    """A node that adopted the highest possible term could never elect a leader again.
+
+    A large but plausible term is accepted.
+    """
     solo = Solo()
     begin(solo)
     term = solo.term
@@ -139,7 +142,7 @@ class PersistenceTests(TestCase):
 
     @pytest.mark.scenario("E3")
     def test_e3_own_vote_counts_when_it_is_on_disk(self) -> None:
-        """A vote that could be forgotten is none, also in a cluster of one and also one's own."""
+        """A vote counts only when it is durable. This includes the candidate's own vote, even in a cluster of one."""
         solo = Solo(log_of(configuration=voters("n1")), saves=False)
         solo.tick()
         self.assertEqual((Role.CANDIDATE, {}), (solo.node.role, solo.state.campaign and solo.state.campaign.votes))
@@ -263,7 +266,10 @@ class PersistenceTests(TestCase):
 
     @pytest.mark.scenario("D20")
     def test_d20_a_late_answer_does_not_clear_the_mark(self) -> None:
-        """Only an answer with all that was acknowledged does: then the first one was late."""
+        """A peer stays marked as wiped until a response covers all that it had acknowledged.
+
+        Such a response shows that the one that caused the mark was only delayed.
+        """
         solo = Solo()
         solo.reign()
         solo.hear("n2", AppendEntriesResponse(2, False, 2))
@@ -523,7 +529,7 @@ class LostDiskTests(TestCase):
 
     @pytest.mark.scenario("D19")
     def test_d19_wiped_while_a_snapshot_is_on_its_way(self) -> None:
-        """The transfer was meant for the node as it was: its answers show at once that it is another now."""
+        """The follower's responses show that it has lost its disk, so the leader marks it as wiped at once."""
         solo = compacted_leader()
         solo.hear("n2", asks_for(2, 5))
         solo.hear("n2", asks_for(1, 5, last_log_index=0))
@@ -533,7 +539,7 @@ class LostDiskTests(TestCase):
 
     @pytest.mark.scenario("D19")
     def test_d19_wiped_voter_takes_nothing_in(self) -> None:
-        """What was on its way to the node as it was does not make it a voter again: a voter's log is never empty."""
+        """A voter's log is never empty, so a wiped node rejects snapshots and entries that would make it a voter again."""
         solo = Solo(())
         for message in (InstallSnapshot(2, Snapshot(5, 1, THREE)), append(2, ORIGIN, *log_of(1))):
             self.assertIn("n1 is a voter, but its log is empty", str(solo.refuses("n2", message)))
@@ -576,7 +582,7 @@ class LostDiskTests(TestCase):
 
     @pytest.mark.scenario("D19")
     def test_d19_late_answer_of_a_joiner_does_no_lasting_harm(self) -> None:
-        """What it said when its log was still empty comes again after its promotion: the next answer sets it right."""
+        """A response from when the node's log was empty arrives after its promotion. The next response corrects the leader."""
         solo = Solo()
         solo.reign()
         solo.hear("n2", AppendEntriesResponse(2, False, 1, conflict_index=1))
@@ -586,7 +592,7 @@ class LostDiskTests(TestCase):
         self.assertEqual([3], [entry.index for entry in of_kind(solo.propose(), AppendEntries, "n2")[0].entries])
 
     def test_disk_refuses_gaps(self) -> None:
-        """The disk of these tests would notice."""
+        """The fake disk of these tests detects a gap in the log."""
         disk = Disk(entries=[command(1, 1)])
         solo = Solo(log_of(1, 1))
         with self.assertRaises(InvariantBroken):

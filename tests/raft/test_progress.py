@@ -59,7 +59,7 @@ class ProgressTests(TestCase):
                 self.assertEqual(progress.state is ProgressState.SNAPSHOT or progress.is_probe_sent, progress.is_paused)
 
     def test_a_probe_is_one_message(self) -> None:
-        """Its answer ends it; another answer does not, unless it is news."""
+        """The response to the probe ends the probing. Another response does so only if it acknowledges new entries."""
         progress = Progress(5, SETTINGS)
         progress.sent(7, 100, 0)
         self.assertEqual((5, True), (progress.next_index, progress.is_paused))
@@ -80,7 +80,7 @@ class ProgressTests(TestCase):
 
     @pytest.mark.scenario("S16")
     def test_every_way_out_of_the_snapshot_state(self) -> None:
-        """By the snapshot's arrival, by being in the leader's log anyway, by failure, by silence."""
+        """The state ends when the snapshot arrives, the follower reaches the leader's log, or the transfer fails or times out."""
         for expected, end in (
             ((ProgressState.REPLICATE, 9), lambda progress: progress.acknowledged(8, 8, 8)),
             ((ProgressState.REPLICATE, 7), lambda progress: progress.acknowledged(6, 6, 6)),

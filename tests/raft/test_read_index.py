@@ -127,7 +127,7 @@ class ReadIndexTests(TestCase):
         self.assertEqual([ReadReady(1, None)], solo.reads)
 
     def test_not_waiting_for_those_who_are_gone(self) -> None:
-        """The peer whose answer was missing is removed: the rest is enough, and nobody else will answer."""
+        """A read is confirmed when the peer whose response is missing is removed, because no further response will come."""
         solo = Solo(log_of(configuration=voters("n1", "n2")))
         solo.reign()
         solo.act(lambda: solo.node.read_index(1))
@@ -311,14 +311,13 @@ class LeaseTests(TestCase):
         self.assertFalse(solo.node.may_hold_lease)
 
     def test_not_while_it_is_being_removed(self) -> None:
-        """The one voter that remains hears a leader that is none of its configuration, and elects itself at once."""
+        """The leader holds no lease then, because the only remaining voter can elect itself at once."""
         solo = Solo(log_of(configuration=voters("n1", "n2")))
         solo.reign()
         solo.act(lambda: solo.node.remove("n1"))
         self.assertEqual((Role.LEADER, False), (solo.node.role, solo.node.may_hold_lease))
 
     def test_no_lease_after_stepping_down(self) -> None:
-        """Whoever follows confirms nothing."""
         solo = Solo()
         solo.reign()
         solo.tick(3)

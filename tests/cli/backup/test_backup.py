@@ -145,7 +145,7 @@ def test_a_backup_to_stdout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
 
 @needs_posix
 def test_a_backup_to_a_pipe(tmp_path: Path) -> None:
-    """What `>(gzip)` is to a program: it cannot be renamed or read again."""
+    """A shell passes a pipe for `>(gzip)`. A pipe cannot be renamed or read again."""
     os.mkfifo(tmp_path / "pipe")
     reading = os.open(tmp_path / "pipe", os.O_RDONLY | os.O_NONBLOCK)
     assert run(BackupClient(WHOLE), "backup", str(tmp_path / "pipe"))[0].exit_code == 0

@@ -92,7 +92,7 @@ def test_verify_names_the_place(made: Made) -> None:
 
 
 def test_verify_of_a_torn_tail(made: Made) -> None:
-    """That is no damage: a start mends it, and no node is to be replaced for it."""
+    """An incomplete last write is harmless: the next start repairs it, so the node need not be replaced."""
     path = made.segments()[-1]
     with open(path, "ab") as file:
         file.write(b'{"batch":21,"te')
@@ -102,7 +102,7 @@ def test_verify_of_a_torn_tail(made: Made) -> None:
 
 @pytest.mark.parametrize("compact", [False, True])
 def test_verify_of_a_damaged_snapshot(tmp_path: Path, compact: bool) -> None:
-    """Whether it is harmless depends on what the log still has; and on that, whether a node starts."""
+    """The damage is harmless, and the node can start, only if the log still has the entries that the snapshot covers."""
     made = Made(tmp_path / "node", snapshot_index=12, compact=compact)
     made.flip(made.snapshots()[0], 200)
     result = run("log", "verify", made.path)

@@ -1,4 +1,8 @@
-"""restore and recover: what the new cluster has, what it never gives twice, and that no power cut leaves something that lies."""
+"""`hraft restore` and `hraft recover`.
+
+The new cluster has the old data and reuses no revision or id. A power failure leaves no partial directory that passes for a
+complete one.
+"""
 
 from __future__ import annotations
 
@@ -67,7 +71,10 @@ def test_restore_begins_a_new_cluster(tmp_path: Path) -> None:
 
 
 def test_nothing_is_given_twice(tmp_path: Path) -> None:
-    """Neither what the old cluster has given since the backup, nor what another cluster from the same backup gives."""
+    """A restored cluster reuses no revision.
+
+    That covers those that the old cluster has issued since the backup, and those of another restore of the same backup.
+    """
     lowest = []
     for name, nanoseconds in (("first", 1_700_000_000_000_000_000), ("second", 1_700_000_000_001_000_000)):
         new = str(tmp_path / name)
@@ -98,7 +105,7 @@ def test_clients_can_see_that_their_leases_are_valid(tmp_path: Path) -> None:
 
 
 def test_no_stale_answers(tmp_path: Path) -> None:
-    """A session's answers may be of writes that this state does not have; a watcher may have seen what is no more."""
+    """A restore drops the sessions and the history. Both may refer to writes that the backup does not contain."""
     store = store_of(20)
     store.apply(21, encode_command(Once(3, 1, Set(b"once", b"1"))))
     new = str(tmp_path / "new")
@@ -165,7 +172,7 @@ def test_recover_at_another_address(tmp_path: Path) -> None:
 
 
 def test_recover_of_a_damaged_log(tmp_path: Path) -> None:
-    """What is before the damage is better than nothing, if it says so."""
+    """The entries before the damage are recovered, and the command reports that the rest is ignored."""
     made = Made(tmp_path / "node")
     path = made.segments()[1]
     made.flip(path, made.second_batch(path) + 20)

@@ -60,7 +60,7 @@ class ClusterTests(TestCase):
         self.assertEqual((0, "n0\tleader\ta:1\ta:2\t0\t0.0 s\n"), (result.exit_code, out))
 
     def test_members_where_one_that_was_removed_is_asked_first(self) -> None:
-        """It remembers who was a member, and not where: the others that were named know."""
+        """A removed node has an outdated member list without all addresses, so the command asks the other endpoints."""
         past = ClusterView("c", 4, "n0", (Member("n0", "a:1", None, True, True), Member("n1", "b:1", "b:2", True, False)))
         for command in ("members", "status"):
             client = Seen({None: past, "http://a:1": past, "http://b:2": self.VIEW, "http://a:2": OWN})
@@ -80,7 +80,7 @@ class ClusterTests(TestCase):
         self.assertEqual(3, len(out.splitlines()))
 
     def test_members_while_the_leader_is_silent(self) -> None:
-        """What the others say of who belongs is still of use."""
+        """The command lists the members as a follower reports them."""
         result, out = run(Seen({None: self.VIEW}), "members")
         self.assertEqual((0, 3), (result.exit_code, len(out.splitlines())))
 
@@ -152,7 +152,7 @@ class ClusterTests(TestCase):
         self.assertEqual(7, run(client, "status")[0].exit_code)
 
     def test_status_of_one_that_was_removed(self) -> None:
-        """It still calls itself a follower."""
+        """The role is shown as "removed", although the node still reports itself as a follower."""
         names = ("term", "commit_index", "applied_index", "snapshot_index", "revision", "keys_count", "age_ms", "removed_index")
         told = {"me": {"id": "n0"}, "role": "follower", "leader": {"id": "n0"}, "version": "1", **dict.fromkeys(names, 7)}
         _, out = run(DoubleClient(cluster=self.VIEW, status=told), "status", is_json=True)
@@ -164,7 +164,7 @@ class ClusterTests(TestCase):
         self.assertEqual(DELETE_KEYS_COUNT, option.type.max)  # type: ignore[attr-defined]
 
     def test_bench_sends_credentials(self) -> None:
-        """Or it measures how fast it is turned away."""
+        """Otherwise the benchmark would measure how fast its requests are rejected."""
         for reads in (True, False):
             asked = requests(reads, 1, 1, Credentials.of_token("token-1"))()
             self.assertIn(b"\r\nAuthorization: Bearer token-1\r\n", asked.partition(b"\r\n\r\n")[0] + b"\r\n")

@@ -53,11 +53,11 @@ class ClusterTests(TestCase):
         return self.found(*(look(name, **(changes if name == of else {})) for name in NAMES))
 
     def test_a_healthy_cluster(self) -> None:
-        """A doctor who always finds something is not asked again."""
+        """There are no findings, because operators would learn to ignore false alarms."""
         self.assertEqual([], self.whole())
 
     def test_a_node_that_does_not_answer(self) -> None:
-        """It is named; and that the next failure stops all writes, which is what matters now."""
+        """The findings name the node, and warn that the next failure stops all writes."""
         seen = view(member("n1"), member("n2"), member("n3", last_contact_seconds=60.0))
         gone = Look("n3", "http://10.0.0.3:11000", "it does not answer")
         expected = [(Level.PROBLEM, "reachable", "n3"), (Level.WARNING, "quorum", "all")]
@@ -76,7 +76,7 @@ class ClusterTests(TestCase):
         self.assertEqual([(Level.PROBLEM, "reachable", "n1")], self.found(Look("n1", "u", "gone")))
 
     def test_node_that_requires_a_login(self) -> None:
-        """It is there; the advice is another one."""
+        """The node is reachable, so the advice is to pass --user."""
         [finding] = findings_of_cluster([Look("n1", "u", "who are you?", is_refusal=True)])
         self.assertIn("--user", finding.advice)
 
@@ -105,12 +105,12 @@ class ClusterTests(TestCase):
         self.assertEqual([(Level.PROBLEM, "member", "n1")], bad(findings_of_cluster([removed])))
 
     def test_two_leaders(self) -> None:
-        """A node that is cut off goes on believing; or two clusters are mixed up."""
+        """Either a partitioned node still reports an old leader, or the nodes belong to different clusters."""
         self.assertIn((Level.PROBLEM, "leader", "all"), self.whole(leader={"id": "n2", "address": "z:1"}))
         self.assertEqual([(Level.PROBLEM, "cluster", "all")], self.whole(cluster_id="c2"))
 
     def test_what_one_node_is_behind_with(self) -> None:
-        """Its term, its log, its store, its version."""
+        """A node whose term, log, applied state or version lags causes a warning."""
         self.assertEqual([(Level.WARNING, "term", "all")], self.whole(term=3))
         self.assertEqual([(Level.WARNING, "version", "all")], self.whole(version="0.9"))
         behind = [(Level.WARNING, "lag", "n1"), (Level.WARNING, "lag", "n3")]
@@ -167,7 +167,7 @@ class ClusterTests(TestCase):
         self.assertEqual([], self.found(*(look(name, learner) for name in names)))
 
     def test_addresses_that_mean_another_machine_elsewhere(self) -> None:
-        """localhost in a cluster of several machines; on one machine it is only worth a word."""
+        """localhost is a problem in a cluster of several machines, but not if all nodes are on one machine."""
         mixed = view(member("n1", raft_address="localhost:12000"), member("n2"), member("n3"))
         self.assertEqual([(Level.PROBLEM, "address", "n1")], self.found(*(look(name, mixed) for name in NAMES)))
         local = view(*(member(name, raft_address=f"127.0.0.1:1200{name[1:]}") for name in NAMES))
@@ -208,7 +208,7 @@ class MachineTests(TestCase):
         )
 
     def test_disk_problems_are_reported(self) -> None:
-        """Before it is full, and when it is; and one that refuses."""
+        """A nearly full disk and disk errors are warnings. A full disk is a problem."""
         self.assertEqual([(Level.WARNING, "disk", "n1")], self.found(metrics={"hraft_disk_free_bytes": 300e6}))
         self.assertEqual([(Level.PROBLEM, "disk", "n1")], self.found(metrics={"hraft_disk_free_bytes": 60e6}))
         self.assertEqual([(Level.WARNING, "disk", "n1")], self.found(metrics={"hraft_disk_errors_total": 1.0}))
@@ -239,7 +239,7 @@ class MachineTests(TestCase):
         self.assertEqual([(Level.WARNING, "open files", "n1")], self.found(metrics={"process_open_fds": 60000.0}))
 
     def test_clock_skew_is_reported(self) -> None:
-        """A second's difference is in how it is measured."""
+        """A difference of one second is within the measurement error."""
         self.assertEqual([], self.found(clock_ahead_seconds=-1.0))
         self.assertEqual([(Level.WARNING, "clock", "n1")], self.found(clock_ahead_seconds=-60.0))
 
@@ -273,7 +273,7 @@ class MachineTests(TestCase):
         self.assertIn('--key "}\\: damaged', finding.seen)
 
     def test_open_ports_are_reported(self) -> None:
-        """Off this machine only, and of the two each by itself."""
+        """Missing TLS and missing authentication are separate warnings. A node on localhost causes neither."""
         self.assertEqual([(Level.WARNING, "encryption", "n1")], self.found(url="http://10.0.0.1:11000"))
         self.assertEqual([(Level.WARNING, "users", "n1")], self.found(has_login=False))
         self.assertEqual([], self.found(has_login=False, url="http://localhost:11000"))
@@ -421,7 +421,7 @@ class CommandTests(TestCase):
         self.assertEqual(["http://a:1", "http://b:2", "http://10.0.0.2:11000", "http://10.0.0.3:11000"], client.asked)
 
     def test_one_node_by_two_names(self) -> None:
-        """Is one, and one that was named without a scheme is asked as ever."""
+        """The node is checked only once. An endpoint without a scheme defaults to http://."""
         looks: list[Look] = []
         coroutine = look_at_all(
             cast(TwistedClient, Nodes()), DoubleCaller(), "10.0.0.1:11000, http://10.0.0.1:11000,http://a:1", lambda: 0.0

@@ -57,7 +57,7 @@ class OptionTests(TestCase):
         self.assertEqual((2, True), (result.exit_code, "cert and key are used together" in result.output), result.output)
 
     def test_unusable_certificates_are_refused(self) -> None:
-        """The client that the command makes does not come to be."""
+        """Creating the client fails with the reason."""
         made = certificates.expired("localhost")
         for files, message in (
             ({"cacert": "/nowhere"}, "^cacert /nowhere: No such file"),

@@ -33,7 +33,7 @@ class AuthorityTests(TestCase):
         self.assertEqual(expected, modes)
 
     def test_nothing_is_overwritten(self) -> None:
-        """A new authority's key in the place of the old one's, and nothing that it signed is of use any more."""
+        """Replacing the authority's key would make all certificates that it has signed useless."""
         folder = str(self.folder)
         make_authority(folder)
         sign_node(folder, "n1", ["h"])
@@ -51,14 +51,14 @@ class AuthorityTests(TestCase):
         self.assertEqual(before, {path.name: path.read_bytes() for path in self.folder.iterdir()})
 
     def test_what_is_signed(self) -> None:
-        """A node's is for both ends, a client's for one; both verify, and neither can sign."""
+        """A node certificate is valid for servers and clients, a client certificate only for clients. Neither is a CA."""
         for made, usages in ((certificates.node("h", "::1"), {SERVER, CLIENT}), (certificates.client(), {CLIENT})):
             [found] = certificates.credentials(made).chain
             self.assertEqual(usages, set(found.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value))
             self.assertFalse(found.extensions.get_extension_for_class(x509.BasicConstraints).value.ca)
 
     def test_nothing_outlives_its_authority(self) -> None:
-        """Or the date in it would be a lie."""
+        """A certificate expires with its authority at the latest. A later expiry date would be misleading."""
         make_authority(str(self.folder), days=10)
         self.assertEqual(
             make_authority(str(self.folder / "b"), days=10).expires_at.date(),

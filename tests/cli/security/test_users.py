@@ -1,4 +1,7 @@
-"""`hraft users`, and how the command says who asks: nothing secret is on a command line, nor comes out unasked."""
+"""`hraft users`, and how the command gets its credentials.
+
+No secret is passed on a command line, or printed unless the user asks for it.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +43,7 @@ def test_o11_the_file_is_private_and_has_no_secrets(file: str) -> None:
 
 
 def test_the_last_admin(file: str) -> None:
-    """No user could add nodes then, which is noticed late."""
+    """Removing the last admin causes a warning. No user could add nodes afterwards, which would be noticed late."""
     for name, role in (("ada", "admin"), ("bob", "admin"), ("web", "read"), ("eve", "read")):
         run("add", file, name, "--role", role, "--no-password")
     assert "no user is an admin" not in run("remove", file, "bob")
@@ -50,7 +53,7 @@ def test_the_last_admin(file: str) -> None:
 
 @pytest.mark.scenario("O11")
 def test_o11_a_password_in_the_wrong_place_is_not_shown(file: str) -> None:
-    """In other programs, it follows the name, or a colon."""
+    """Other programs take the password after the user name or after a colon, so users may type it there."""
     for words in (("ada", "tulip-99"), ("ada:tulip-99",), ("ada", "--password=tulip-99")):
         assert "tulip" not in run("add", file, *words, "--role", "read", "--no-password", code=2)
     with pytest.raises(BadUserFile, match="--user takes a name without a colon") as caught:
@@ -59,7 +62,7 @@ def test_o11_a_password_in_the_wrong_place_is_not_shown(file: str) -> None:
 
 
 def test_tokens_are_bounded(file: str) -> None:
-    """Each is compared with at every login."""
+    """Every login is compared with each token."""
     run("add", file, "web", "--role", "read", "--no-password")
     for _ in range(16):
         run("token", file, "web")
@@ -97,14 +100,14 @@ class TestCluster:
         assert "cannot be combined" in run("change", file, "bob", "--role", "read", "--read", "a/", "--all-keys", code=2)
 
     def test_what_the_file_of_the_node_has(self) -> None:
-        """That counts there, so a change of the user with the same name has no effect on this node."""
+        """The user file of a node takes precedence, so changing the cluster's user of the same name has no effect there."""
         site = SharedUsers()
         for words, stdin in ((("add", "reader", "--role", "read"), b"sesame street\n"), (("remove", "reader"), b"")):
             result, _ = ask(SiteClient(site), "users", *words, stdin=stdin)
             assert "the user file of a node has another reader" in result.stderr
 
     def test_a_forgotten_name(self, file: str) -> None:
-        """The file is no user."""
+        """The path of the user file is not mistaken for the user name."""
         run("add", file, "ada", "--role", "admin", "--no-password")
         for words in (("remove", file), ("add", file, "--role", "read"), ("passwd", file)):
             assert "the name of the user is missing" in run(*words, code=2)
@@ -169,7 +172,7 @@ class TestSingleTokens:
 
 
 class TestCredentials:
-    """Where the command finds who it is."""
+    """Where the command finds its credentials."""
 
     def test_from_files(self, tmp_path: Path) -> None:
         """A token, user:password, or the password of a user that was named."""
@@ -197,7 +200,7 @@ class TestCredentials:
     @pytest.mark.scenario("O11")
     @needs_posix
     def test_o11_mistakes_show_no_secret(self, tmp_path: Path) -> None:
-        """Neither in an error, nor in what a program shows of its objects; and a file that others may read keeps none."""
+        """No error message and no `repr` contains the secret. A credentials file that others can read is rejected."""
         path = tmp_path / "secret"
         for text, mode, reason in (
             ("hunter22", 0o644, "chmod 600"),

@@ -13,7 +13,7 @@ from tests.support.users_doubles import EVERYBODY, SharedUsers
 
 
 def run(*words: str, stdin: str = "", code: int = 0) -> str:
-    """What it says, on stdout and stderr."""
+    """Run `hraft users`, check its exit code, and return its stdout and stderr."""
     result = CliRunner().invoke(main, ["users", *words], input=stdin, prog_name="hraft")
     assert code == result.exit_code, result.output
     return result.output

@@ -11,7 +11,10 @@ from tests.support.users_doubles import EVERYBODY, GuardedSite
 
 
 class Node(Calls):
-    """A client of one node. `before` has what happens before the request with a number: an exception, or a function."""
+    """A client of one node.
+
+    `before` maps the number of a request to what happens before it: an exception to raise, or a function to call.
+    """
 
     def __init__(self, who="admin"):
         self.scope = Scope(Random(0), None)  # Of a driver, it only needs `random`.

@@ -1,4 +1,4 @@
-"""A client that has begun to wait outlasts an outage, whichever of its requests meets the beginning of that."""
+"""A waiting client survives an outage, no matter which of its requests is the first to fail."""
 
 from __future__ import annotations
 

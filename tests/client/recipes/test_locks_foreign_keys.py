@@ -50,7 +50,7 @@ def test_a_key_that_was_overwritten(cluster: FakeCluster) -> None:
 
 
 def test_leader_whose_key_was_deleted(cluster: FakeCluster) -> None:
-    """The same for elections. A new value of the leader itself is no loss."""
+    """Deleting the key ends the leadership. A new value that the leader proclaims itself does not."""
     election = client_of(cluster).elect("office")
     fence = done(cluster, election.campaign("one"), 2)
     told: list[str] = []

@@ -9,7 +9,7 @@ from tests.support.fake_cluster import FakeCluster
 
 
 class Program:
-    """A client with an open session, which sends no call alone that could have company."""
+    """A client with an open session that batches concurrent calls, however few they are."""
 
     def __init__(self, **options):
         self.cluster = FakeCluster()

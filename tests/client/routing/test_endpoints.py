@@ -1,4 +1,4 @@
-"""What the client remembers only orders the ways. It never removes one."""
+"""The client's record of leaders and failures only changes the order of its attempts. It never excludes an endpoint."""
 
 import pytest
 from twisted.internet.task import Clock

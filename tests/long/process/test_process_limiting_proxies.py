@@ -48,7 +48,10 @@ PROGRAMS = {
 
 
 def limiting(node, status, rate="10r/s"):
-    """Clients never go past an endpoint with a path."""
+    """Return an nginx configuration that limits the request rate.
+
+    It serves the node below a path, because clients never bypass an endpoint with a path.
+    """
     return f"""
         limit_req_zone $binary_remote_addr zone=all:1m rate={rate};
         server {{ listen {{address}}; location /store/ {{

@@ -58,7 +58,10 @@ def test_the_configurations_of_the_manual(cluster, kind):
 
 
 def below_a_path(node, more=""):
-    """nginx tidies paths if `proxy_pass` has one. Clients never go past such an endpoint."""
+    """Return an nginx configuration that serves the node below a path.
+
+    nginx normalizes paths if `proxy_pass` has a path. Clients never bypass an endpoint with a path.
+    """
     return f"server {{ listen {{address}}; location /store/ {{ proxy_pass http://127.0.0.1:{node.http_port}/; }} {more} }}"
 
 

@@ -148,7 +148,7 @@ def login(node: Node, name: str) -> int:
 
 @pytest.mark.scenario("O8")
 def test_o8_users_of_the_whole_cluster(cluster: ProcessCluster) -> None:
-    """Who is added on one node can log in on all others at once, and who is removed is out everywhere, also with a watch."""
+    """A user who is added on one node can log in on all at once. A removed user loses access everywhere, even to a watch."""
     protected = Protected(cluster)
     nodes = cluster.start(3, *PATIENT, *protected.options)
     assert 0 == protected.add(nodes[0], "ada").returncode

@@ -1,4 +1,4 @@
-"""Worlds drawn from seeds: nothing that may never be ever is, and every cluster recovers. See `raft_worlds.py`."""
+"""Seeded simulation runs: no invariant is ever broken, and every cluster recovers. See `raft_worlds.py`."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ RARE = (
 
 @cache
 def played(seed: int) -> tuple[str, Counter[str]]:
-    """Play a world once; its story's hash, and what happened in it."""
+    """Run the simulation for a seed once. Return the hash of its trace, and the counts of its coverage points."""
     world = World(seed)
     return world.run(), world.marks
 
@@ -39,19 +39,22 @@ def played(seed: int) -> tuple[str, Counter[str]]:
 @pytest.mark.scenario("T1", "T2", "T5", "N1", "N4", "N11", "N12")
 @pytest.mark.parametrize("first", range(0, WORLDS_COUNT, CHUNK_COUNT))
 def test_no_world_breaks_a_rule(first: int) -> None:
-    """Loss, duplicates, delay, cuts, crashes, stalls, lost disks, changes of members: safe always, live when it is over."""
+    """Raft is safe during all faults, and makes progress after them.
+
+    The faults are lost, duplicated and delayed messages, partitions, crashes, stalls, lost disks and membership changes.
+    """
     for seed in range(first, first + CHUNK_COUNT):
         played(seed)
 
 
 def test_same_seed_same_story() -> None:
-    """A world is a function of its seed: nothing else leaks in, so a seed is a bug report."""
+    """A run depends only on its seed, so the seed is enough to reproduce a failure."""
     for seed in range(0, WORLDS_COUNT, 40):
         assert played(seed)[0] == World(seed).run(), seed
 
 
 def test_worlds_reach_the_rare_cases() -> None:
-    """What never happens in them is not tested by them."""
+    """The runs only test the cases that occur in them, so each rare case must occur at least once."""
     marks: Counter[str] = Counter()
     for seed in range(WORLDS_COUNT):
         marks += played(seed)[1]
